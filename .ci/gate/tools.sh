@@ -1,5 +1,24 @@
 # shellcheck shell=bash
 # Installs what the steps need.
+#
+# What the steps need:
+# - `test`, `long-tests` and `campaigns`, in part: `redis-cli`, `redis-benchmark`, `redis-server` 7 or later, redis-py 5 or later,
+#   `faketime`, `strace`, `unshare` with time namespaces, 10,100 open files, root, and temporary files on a disk that allows all
+#   routes
+# - `manual`, which types the examples of the guide: `redis-cli` with TLS
+# - `alerts`: `promtool`, which it takes from Debian's packages if possible
+# - `slice`: a Git checkout, and enough speed to decide each bug in time
+# - `pages`, `offline`: Chromium
+# - `javascript`, which lints and type-checks scripts of the lab: npm, with which it installs its tools below `target`
+# - `wasm`: the target `wasm32-wasip1`, from rustup
+# - `macos`, which type-checks for that system: the target `aarch64-apple-darwin` from rustup, or `micromamba`
+# - `shell`: `shellcheck`
+# - `raftcheck`, `python`, `go`: Python 3.10 with pip, and Go 1.19
+# - `licences`, which checks the licences and sources of the workspace's dependencies: `cargo-deny` or `micromamba`
+# - `workflow`: `actionlint` or `micromamba`
+# - `crashes`, in part: the right to mount a tmpfs; without it, the tests leave out their full and read-only disks too
+# - `conformance`: a checkout of etcd's raft beside this one
+# - `releases`: whole data directories of past releases. These aren't in the repository, so a plain clone skips this step
 
 tools=$(realpath -m "$target/tools")
 # The tests find redis-py here. Python itself must leave no files among the sources.

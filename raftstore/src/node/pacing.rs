@@ -10,6 +10,10 @@
 //! there. After a few waits in vain, only one write in 129 tries it. The others pause for a
 //! sixteenth of a slow sync, which keeps the followers in step.
 //!
+//! Any wait also ends once 256 KiB have gathered. These numbers don't limit a batch. Proposals are
+//! still held while the disk is busy and a commit is pending, so independent writes can be held the
+//! longest.
+//!
 //! All times are in microseconds.
 
 use crate::store::Load;

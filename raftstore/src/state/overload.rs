@@ -7,6 +7,10 @@
 //! most of another. It then only takes what it can apply in half a timeout. That ends when the state
 //! has been idle for as long as the refused commands would have taken.
 //!
+//! It waits for that first late entry because a burst may well finish in time. Changes of members
+//! always pass. A replica doesn't retry the refusal: each free place would go to the oldest command,
+//! which has the least time left.
+//!
 //! A single pause, as for a copy of the state, says nothing about the next commands. So it takes two
 //! slow batches in a row, and the faster of two measurements counts.
 

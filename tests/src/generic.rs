@@ -15,6 +15,18 @@
 //! 5. Clients only retry idempotent requests, unless they have sessions (`exactly_once`).
 //! 6. A [`Named`] test first brings about each event that its name promises, and checks that it
 //!    has happened. Random faults alone may miss it.
+//!
+//! | | TinyKV | here |
+//! |---|---|---|
+//! | a round | 5 seconds | 1 simulated second, with shorter election timeouts |
+//! | clients | write and scan their own keys | also share keys and lists, and all answers must be linearizable |
+//! | requests | go to the leader | go to any store, which forwards them |
+//! | losses | messages of Raft; without partitions, the filters add up during a round | a tenth of Raft's messages, and in every second round, of the forwarded requests |
+//! | restarts | clean stops, once the clients have finished | power losses, with requests in flight |
+//! | the log's limit | 100 entries in the tests of snapshots | 20 there, and 80 in the other tests of `ConfChange` |
+//! | changes of members | peers come and go on five stores, down to one | the same with splits. Otherwise, whole stores join and leave, and three or four vote |
+//! | a new member's data | a snapshot | the same for a peer, but a new store downloads region 1 past all filters |
+//! | a removed member's data | is destroyed | the same for a peer, but a store that has left keeps its directory |
 
 mod one_partition;
 mod subjects;

@@ -11,6 +11,9 @@
 //	raftcheck -- bin/raftnode
 //	raftcheck -- bin/raftnode -snapshots
 //
+// Your Raft then gets the real math/rand, so its runs only repeat if it draws from rand.Intn and
+// never calls rand.Seed.
+//
 // docs/testing/raftcheck-tinykv.md in raftkv's repository is the manual. TinyKV's go.mod asks for Go 1.13, so
 // this file uses nothing newer.
 package main

@@ -12,6 +12,53 @@
 //! | `cluster` | scripted tests |
 //! | `plan`, `calm` | the steps of a random test, and what it demands once the faults have ended |
 //! | `cases`, `trial`, `suite` | the tests by name, one run with its shrinking, and the seeds |
+//!
+//! # Async libraries
+//!
+//! Give each node a tokio runtime of its own, with one thread and a paused clock. This needs
+//! tokio's features `rt`, `sync`, `time` and `test-util`.
+//!
+//! ```rs
+//! use std::{sync::Arc, time::Duration};
+//! use tokio::{runtime::{Builder, Runtime}, sync::Notify};
+//!
+//! struct Paused {
+//!     runtime: Runtime,
+//!     idle: Arc<Notify>,
+//! }
+//!
+//! impl Paused {
+//!     fn new() -> Paused {
+//!         let idle = Arc::new(Notify::new());
+//!         let signal = Arc::clone(&idle);
+//!         let mut builder = Builder::new_current_thread();
+//!         builder.enable_time().start_paused(true).on_thread_park(move || signal.notify_waiters());
+//!         Paused { runtime: builder.build().unwrap(), idle }
+//!     }
+//!
+//!     /// Runs all tasks until each one waits. The clock stands still.
+//!     fn run_until_idle(&self) {
+//!         self.runtime.block_on(self.idle.notified());
+//!     }
+//!
+//!     fn tick(&self) {
+//!         self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(10)).await });
+//!         self.run_until_idle();
+//!     }
+//! }
+//! ```
+//!
+//! - Create the runtime in `start`, and advance its clock only in `tick`. In `receive` and
+//!   `request`, `spawn` a task that calls the library. Don't `block_on` that call: while it waits,
+//!   the paused clock jumps from timer to timer.
+//! - Tasks can't hold `io`, so let them put their writes, messages and answers into one queue. At
+//!   the end of each call, run until idle, replay the queue in order, and keep what `status` needs.
+//! - An RPC is two messages with the same number. Start these numbers at `io.random`, since a reply
+//!   can arrive after a restart.
+//! - The library must use tokio's clock and none of its own random numbers. For openraft, draw
+//!   `election_timeout_min` from `io.random`, and set the maximum 1 ms higher. A `select!` without
+//!   `biased` is random too, if several of its branches are ready.
+//! - A panic in a task fails the test, although the runtime catches it.
 
 #![allow(
     missing_docs,

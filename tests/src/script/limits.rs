@@ -1,7 +1,7 @@
 //! The limits of a script, so that a typo can't use up all memory or run for hours.
 //!
 //! None of them depends on a clock or on a recorder. So a script that is within its limits in a
-//! test is also within them in the lab, and on any machine. `docs/study/lab-scripts.md` lists them.
+//! test is also within them in the lab, and on any machine. In `lab.html`, a run also has at most 2 GiB.
 //!
 //! Work adds up over a script. A tick, a `Ready` or a delivered message takes 50 units, and more on
 //! a server with many members or a long log. Starting a store takes 10,000. Each simulated event
@@ -176,25 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_names_every_limit() {
+    fn the_manual_has_the_right_limits() {
         let manual = include_str!("../../../docs/study/lab-scripts.md").replace(',', "");
-        let limits = [
-            COMMANDS,
-            COMMAND_BYTES,
-            VALUES,
-            OUTPUT_BYTES,
-            NODES,
-            INDEX,
-            TICKS,
-            MESSAGES,
-            HOLDS,
-            SPLITS,
-            SECONDS,
-            EVENTS,
-            WORK,
-        ];
-        for Limit { max, what } in limits {
-            assert!(manual.contains(&format!("| {max} | {what}")), "{max} {what}");
-        }
+        let examples = format!("{} commands and {} simulated events", COMMANDS.max, EVENTS.max);
+        assert!(manual.contains(&examples), "{examples}");
     }
 }

@@ -2,6 +2,10 @@
 //! workload `lin-kv`, as its `doc/protocol.md` and `doc/workloads.md` define it. Where they leave a
 //! case open, this module does what Maelstrom's source does.
 //!
+//! Every message gets a new `id`, also between nodes. Besides that, a node receives only `src`, `dest`
+//! and `body`. A client ignores a reply whose `in_reply_to` isn't the `msg_id` of its request, and
+//! keeps waiting. In a node's log, its messages are cut to 200 characters.
+//!
 //! Each node has two threads: one routes the lines that it prints, and one feeds it its messages.
 
 use std::collections::BTreeMap;

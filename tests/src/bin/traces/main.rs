@@ -20,6 +20,27 @@
 //! - There, the leader caps the commit index of an append at its last entry. Here the follower
 //!   does, as in Figure 2. The trace shows the capped index, if the message has the leader's own.
 //!   The follower gets the original message, so its cap is still checked.
+//!
+//! # Bugs that TLC finds
+//!
+//! TLC rejects a trace with each of these bugs from `tests/rules.txt`, and accepts the same seed
+//! without the bug:
+//!
+//! | broken rule | seed | first line that doesn't match |
+//! |---|---|---|
+//! | `one-vote-a-term` | 14 | 34: a candidate votes for its rival |
+//! | `up-to-date` | 12 | 64: a shorter log gets a vote |
+//! | `commit-by-majority` | 2 | 23: a commit without an acknowledgement |
+//! | `commit-own-term-only` | 4 | 137: an earlier term's entry is committed by counting |
+//! | `commit-what-is-proven` | 244 | 434: a follower commits beyond an append |
+//!
+//! The last bug changes only one of the first 300 traces. To repeat a row, break the rule, empty
+//! `target/traces`, and check that seed. Write it without the core's assertions, which would find
+//! the double vote first:
+//!
+//! ```sh
+//! CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false cargo run -q -p tests --no-default-features --bin traces -- --seed 14 --seeds 1
+//! ```
 
 mod run;
 mod server;

@@ -28,6 +28,28 @@
 //!
 //! **Splits.** If a region refuses its share as outdated, the other locks are kept while the request
 //! is cut again. They hold back further splits, which could otherwise outrun a wide request for good.
+//!
+//! # Compared with TinyKV's Percolator
+//!
+//! | TinyKV | here |
+//! |---|---|
+//! | the primary key | The *home*, which is the region of the first request's smallest key. Every other lock names it. |
+//! | the start timestamp, as an id | The home, and the index of the lock in its log. |
+//! | `KvPrewrite` | `Lock` locks the keys of a share, and returns the results that it would have. No value is written yet. |
+//! | the families `lock` and `write` | Locks and records are in a family that clients can't reach. `Cf::Lock` and `Cf::Write` exist, but the store puts nothing of its own there. |
+//! | a write conflict | There is none, since a transaction reads under its locks. A request for a locked key waits. |
+//! | `KvCommit` of the primary key | `Commit` executes the home's share if its lock is still there, and records which other locks are to be executed. This entry decides the outcome. |
+//! | `KvCommit` of the other keys | `Finish` executes a share if it carries a *verdict*: the home's word that this lock is part of a committed transaction. |
+//! | latches | None. A region applies one entry at a time. |
+//! | `KvBatchRollback` | `Finish` without a verdict only unlocks. |
+//! | a lock's time to live | A lock has none. The region's leader notes how long it has seen the lock, and acts by itself. In TinyKV, another client does. |
+//! | `KvCheckTxnStatus` | The home looks for a record that names the lock. The answer is always final. |
+//! | `KvResolveLock` | The region's leader sends `Finish` with that answer. |
+//! | the rollback marker | The home's *generation*, one number for all transactions. Each lock names it, a rollback raises it, and a late commit then fails. A late lock gets a new index, which no record names, so it is discarded. |
+//! | `KvGet` at a timestamp | A linearizable read of the only value. If the key is locked, the read waits. |
+//! | several reads at one timestamp | The store looks at all regions until two looks agree, with no write in between. After three looks, or at a lock, it uses a transaction. |
+//! | `KvScan` | A range is read like several keys, but any lock in its regions is in its way. Outside of a transaction, `SCAN`, `KEYS` and `DBSIZE` read each region at another moment. |
+//! | the commit timestamp | None. The locks and the logs order the transactions. A lock does have a time, but only for the expiry of keys. |
 
 mod walk;
 

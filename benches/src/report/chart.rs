@@ -19,7 +19,8 @@ const MARKS: [&str; 3] =
     ["m-4 0a4 4 0 1 0 8 0a4 4 0 1 0-8 0", "m-3.5-3.5h7v7h-7z", "m0-5l5 9h-10z"];
 
 /// The start of a load's name in a cell, and the words after its numbers.
-const PANELS: [(&str, &str); 2] = [("c", "in flight"), ("rate", "per second")];
+const PANELS: [(&str, &str); 2] =
+    [("c", "writes in flight"), ("rate", "writes started per second")];
 
 /// A logarithmic axis, from one value and position to another.
 struct Axis {
@@ -117,9 +118,9 @@ fn frame(title: &str, floor: f64, x: &Axis, y: &Axis) -> Vec<String> {
     let (middle, at) = (left.midpoint(right), y.place(floor));
     shapes.push(format!(
         "<g text-anchor='middle'><text x='{middle}' y='{TOP}' dy='-12'>{title}</text>\
-         <text x='{middle}' y='{BOTTOM}' dy='40'>writes per second</text></g>\n\
+         <text x='{middle}' y='{BOTTOM}' dy='40'>writes completed per second</text></g>\n\
          <path d='M{left} {at}H{right}' stroke='currentColor' stroke-dasharray='5 4'/>\
-         <text x='{right}' y='{at}' dy='-5' text-anchor='end'>floor</text>"
+         <text x='{right}' y='{at}' dy='15' text-anchor='end'>one round trip and one sync</text>"
     ));
     shapes
 }
@@ -159,6 +160,6 @@ mod tests {
 
         // 2 ms is halfway between the floor and 4 ms.
         let chart = chart(&results, &["x"]);
-        assert!(chart.contains("points='616 227'") && chart.contains("model"), "{chart}");
+        assert!(chart.contains("points='616 227'") && chart.contains("simulated"), "{chart}");
     }
 }

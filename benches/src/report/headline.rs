@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::cost::Cost;
-use super::text::{rounded, unit_for};
+use super::text::{in_words, rounded, unit_for};
 
 /// The result of one benchmark.
 #[derive(Clone, Debug)]
@@ -71,10 +71,18 @@ pub fn table(rows: &[Row]) -> String {
     lines.join("\n") + "\n"
 }
 
+/// The names of criterion's groups in the chart.
+const GROUPS: [(&str, &str); 4] = [
+    ("core/propose/", "proposing"),
+    ("core/commit/", "Raft core"),
+    ("log/commit/", "replicated log"),
+    ("kv/commit/", "key-value store"),
+];
+
 /// The chart's layout, in pixels.
-const WIDTH: f64 = 840.0;
-const AXIS_LEFT: f64 = 430.0;
-const AXIS_RIGHT: f64 = 810.0;
+const WIDTH: f64 = 920.0;
+const AXIS_LEFT: f64 = 590.0;
+const AXIS_RIGHT: f64 = 890.0;
 const TOP: f64 = 40.0;
 const ROW_HEIGHT: f64 = 24.0;
 
@@ -100,7 +108,7 @@ pub fn chart(rows: &[Row]) -> String {
              viewBox='0 0 {WIDTH} {height}' font-family='sans-serif' font-size='13' fill='#1f2328'>"
         ),
         "<rect width='100%' height='100%' rx='6' fill='#fff'/>".to_owned(),
-        "<text x='16' y='26' font-weight='bold'>Entries per second (logarithmic)</text>".to_owned(),
+        "<text x='16' y='26' font-weight='bold'>Writes per second (logarithmic)</text>".to_owned(),
     ];
     for power in first as i32..=last as i32 {
         let x = x(10_f64.powi(power));
@@ -122,7 +130,7 @@ pub fn chart(rows: &[Row]) -> String {
 
     svg.push(format!(
         "<text x='16' y='{}'><tspan fill='#0969da'>● median and its 95 % confidence interval</tspan>\
-         <tspan dx='24' fill='#bc4c00'>| the limit: a round trip and a sync, or the bandwidth of the disk</tspan></text>",
+         <tspan dx='24' fill='#bc4c00'>| the highest rate that the disk and the network allow</tspan></text>",
         bottom + 44.0
     ));
     svg.join("\n") + "\n</svg>\n"
@@ -135,7 +143,7 @@ fn draw(row: &Row, y: f64, x: impl Fn(f64) -> f64) -> Vec<String> {
     let baseline = y + 4.0;
 
     let mut shapes = vec![
-        format!("<text x='16' y='{baseline}'>{}</text>", row.id),
+        format!("<text x='16' y='{baseline}'>{}</text>", label(&row.id)),
         format!("<text x='{}' y='{baseline}' text-anchor='end'>{rate}</text>", AXIS_LEFT - 14.0),
         format!("<path d='M{AXIS_LEFT} {y}H{median}' stroke='#8c959f' stroke-dasharray='1 3'/>"),
         format!("<path d='M{left} {y}H{right}' stroke='#0969da' stroke-width='3'/>"),
@@ -145,6 +153,18 @@ fn draw(row: &Row, y: f64, x: impl Fn(f64) -> f64) -> Vec<String> {
         format!("<path d='M{limit} {}v16' stroke='#bc4c00' stroke-width='2'/>", y - 8.0)
     }));
     shapes
+}
+
+/// Puts an id into words. It leaves out the parts that `cargo headline` doesn't vary, and the
+/// default route.
+fn label(id: &str) -> String {
+    let Some((name, rest)) =
+        GROUPS.iter().find_map(|(it, name)| Some((name, id.strip_prefix(it)?)))
+    else {
+        return id.to_owned();
+    };
+    let parts = rest.split('/').filter(|part| !["n3", "p256", "mapped"].contains(part));
+    parts.fold((*name).to_owned(), |label, part| format!("{label}, {}", in_words(part)))
 }
 
 #[cfg(test)]
@@ -177,11 +197,17 @@ mod tests {
     }
 
     #[test]
+    fn the_chart_names_its_rows_in_words() {
+        let row = Row::new("log/commit/mapped/p256/w64/model1".to_owned(), 1, [3e5; 3], None);
+        assert!(chart(&[row]).contains(">replicated log, 64 in flight, simulated syncs of 1 ms<"));
+    }
+
+    #[test]
     fn the_chart_places_rates_on_a_logarithmic_axis() {
         // From 100 to 100 million, so the floor's 100,000 is in the middle.
         let chart = chart(&rows());
         assert!(chart.contains(">100</text>") && chart.contains(">100M</text>"), "{chart}");
-        assert!(chart.contains("<circle cx='747' cy='52'"), "{chart}");
-        assert!(chart.contains("<path d='M620 68v16'"), "{chart}");
+        assert!(chart.contains("<circle cx='840' cy='52'"), "{chart}");
+        assert!(chart.contains("<path d='M740 68v16'"), "{chart}");
     }
 }

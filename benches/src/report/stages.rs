@@ -8,8 +8,8 @@ pub(crate) const STAGES: [(&str, &str, bool); 7] = [
     ("inbox", "in the inbox", true),
     ("held", "held for a batch", true),
     ("commit", "until committed", true),
-    ("append", "beside it: the leader's append", false),
-    ("sync", "beside it: the leader's sync", false),
+    ("append", "meanwhile: leader appends", false),
+    ("sync", "meanwhile: leader syncs", false),
     ("apply_wait", "waiting to be applied", true),
     ("apply", "applied and answered", true),
 ];

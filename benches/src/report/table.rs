@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use super::statistics::{Ratio, median, sorted};
-use super::text::{markdown, rounded};
+use super::text::{in_words, markdown, rounded, split_number};
 
 /// The variants of other implementations.
 pub(crate) const VARIANTS: &[(&str, &str)] = &[
@@ -218,26 +218,10 @@ impl Results {
     /// all cells have the same.
     fn label(&self, cell: &str) -> String {
         let in_all = |part| self.cells.iter().all(|cell| cell.split('/').any(|own| own == part));
-        let words = cell.split('/').filter_map(|part| {
-            let digit = part.find(|c: char| c.is_ascii_digit()).unwrap_or(part.len());
-            Some(match part.split_at(digit) {
-                ("n" | "p" | "k", _) if in_all(part) => return None,
-                ("n", nodes) => format!("{nodes} nodes"),
-                ("p", bytes) => format!("{bytes} B"),
-                ("b", entries) => format!("batches of {entries}"),
-                ("c", requests) => format!("{requests} in flight"),
-                ("rtt", millis) => format!("round trip {millis} ms"),
-                ("rate", writes) => format!("{writes} per second"),
-                ("model", millis) => format!("model with syncs of {millis} ms"),
-                ("d", depth) => format!("pipelines of {depth}"),
-                ("k", keys) => format!("{keys} keys"),
-                ("pass", _) => return None,
-                ("own", _) => "a directory each".to_owned(),
-                ("new", _) => "new logs".to_owned(),
-                _ => part.to_owned(),
-            })
-        });
-        words.collect::<Vec<_>>().join(", ")
+        let is_size = |part| matches!(split_number(part).0, "n" | "p" | "k");
+        let parts =
+            cell.split('/').filter(|&part| part != "pass" && !(is_size(part) && in_all(part)));
+        parts.map(in_words).collect::<Vec<_>>().join(", ")
     }
 }
 

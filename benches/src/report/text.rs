@@ -39,6 +39,30 @@ pub(super) fn unit_for(nanos: f64) -> (&'static str, f64) {
     }
 }
 
+/// Splits a part of a benchmark's name, such as `rtt0.5`, before its number.
+pub(super) fn split_number(part: &str) -> (&str, &str) {
+    part.split_at(part.find(|c: char| c.is_ascii_digit()).unwrap_or(part.len()))
+}
+
+/// Puts a part of a benchmark's name into words.
+pub(super) fn in_words(part: &str) -> String {
+    match split_number(part) {
+        ("n", nodes) => format!("{nodes} nodes"),
+        ("p", bytes) => format!("{bytes} B"),
+        ("b", entries) => format!("batches of {entries}"),
+        ("c" | "w", requests) => format!("{requests} in flight"),
+        ("rtt", millis) => format!("round trip {millis} ms"),
+        ("rate", writes) => format!("{writes} per second"),
+        ("model", millis) => format!("simulated syncs of {millis} ms"),
+        ("d", depth) => format!("pipelines of {depth}"),
+        ("k", keys) => format!("{keys} keys"),
+        ("direct" | "written", _) => format!("--wal {part}"),
+        ("own", _) => "a directory each".to_owned(),
+        ("new", _) => "new logs".to_owned(),
+        _ => part.to_owned(),
+    }
+}
+
 /// Returns a table whose first row is its header, followed by an empty line. The columns are
 /// padded, so that it is also readable in a terminal.
 pub(crate) fn markdown(rows: &[Vec<String>]) -> String {

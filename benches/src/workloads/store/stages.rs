@@ -31,11 +31,11 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
                 let place = match disks {
                     _ if are_in_memory(disks, &options.dir) => IN_MEMORY.to_owned(),
                     Disks::Shared => "one shared disk".to_owned(),
-                    Disks::Model(_) => format!("a model of disks with syncs of {disks} ms"),
+                    Disks::Model(_) => format!("simulated disks with syncs of {disks} ms"),
                     Disks::Own(_) => "a disk each".to_owned(),
                 };
                 let setting = format!(
-                    "Three stores in one process that discard {bytes} B; {place}; a modelled round trip of {} ms",
+                    "Replicated log with writes of {bytes} B; {place}; a simulated round trip of {} ms",
                     micros(round_trip.duration()) / 1e3
                 );
 

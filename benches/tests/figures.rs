@@ -201,7 +201,7 @@ fn a_program_that_takes_no_turns_is_still_compared() {
     let arguments =
         "core --against raft-rs --peers sh --payload 1 --batch 1 --no-n5 --rounds 1 --secs 0";
     let (_, table, errors) = figures(arguments, dir.path());
-    assert!(table.contains("7.00") && errors.contains("can't take short turns"), "{table}{errors}");
+    assert!(table.contains("7.00") && errors.contains("too old to alternate"), "{table}{errors}");
 }
 
 #[test]

@@ -22,7 +22,7 @@ const LEGEND: &str = "\
 - `core` is Raft alone, without disks: `n3` has three nodes, and `b64` takes 64 entries at a time.
 - `log` and `kv` are three stores with synced logs: `w512` has 512 writes in flight, each one entry.
   `mapped`, `direct` or `written` is how the log reaches the disk, and `p256` means 256 bytes.
-- `rtt0.5` adds a round trip of 0.5 ms. `model1` is a model of a disk for each store, with syncs of
+- `rtt0.5` adds a round trip of 0.5 ms. `model1` gives each store a simulated disk, with syncs of
   1 ms. Without `model` or `own`, the stores share this machine's disk.
 - The floor is a round trip and a sync. The limit is the rate that the floor and the disk allow.
 ";

@@ -1,4 +1,20 @@
 //! The workloads of `figures` on other implementations. See `benches/README.md`.
+//!
+//! This package is outside the workspace, so that no other Raft becomes a dependency of ours.
+//! `figures` builds and runs it for a comparison. It also runs alone, and lists its subcommands:
+//!
+//! ```sh
+//! cargo run --release --manifest-path benches/peers/Cargo.toml --target-dir target/peers -- help
+//! ```
+//!
+//! | library | settings |
+//! |---|---|
+//! | raft-rs | 256 appends in flight, of any size. It proposes all waiting writes at once |
+//! | raft-engine | prefilled, recycled files of 32 MiB without compression, written by the node's thread or by a second one |
+//! | openraft | streams appends of up to 4,096 entries, and gets its writes in batches, on one or two threads |
+//! | raft-log | syncs each append, or those of 10 µs together |
+//!
+//! No election timeout expires during a run.
 
 #![allow(dead_code, unused_imports, reason = "each feature uses a part")]
 
@@ -40,6 +56,21 @@ static ALLOC: util::counted::Counting = util::counted::Counting;
 #[cfg(all(feature = "mimalloc", not(feature = "count-allocs")))]
 #[global_allocator]
 static ALLOC: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const USAGE: &str = "\
+Usage: peers SUBCOMMAND [OPTIONS], with the options of the same subcommand of `figures`
+
+  core             raft-rs's core, and the least that any leader and its followers must do
+  core-fixed       a fixed number of entries, for an instruction counter
+  idle             ticks and heartbeats of raft-rs's idle groups
+  memory           the bytes of an idle node of raft-rs
+  openraft-memory  the same for a node of openraft that isn't initialized
+  codec            encoding and decoding an append of raft-rs, like criterion's group `codec`
+  wal              durable appends to raft-engine and to minimal logs
+  recovery         opening a log of 1 GiB, with a warm page cache and (as root) with a cold one
+  e2e              three nodes of raft-rs with their logs
+  openraft         the same for openraft
+  servers          real servers of etcd, Redis and raftkv; needs `--features etcd`";
 
 fn registry() -> subject::Registry {
     #[allow(unused_mut)]
@@ -87,7 +118,7 @@ fn main() {
         "e2e" => e2e::run(&opts),
         #[cfg(feature = "etcd")]
         "servers" => servers::run(&opts),
-        _ => eprintln!("see benches/README.md"),
+        _ => eprintln!("{USAGE}"),
     }
     opts.warn_of_unused();
 }

@@ -28,7 +28,18 @@ enum Measurement {
     Stages(FigureOptions),
     /// Tell whether the working tree is faster or slower than a commit
     ///
-    /// Exits with code 1 if a benchmark is slower, and with 2 after an error.
+    /// The commit is built in target/compare, with the dependencies that are already compiled. The
+    /// last four such builds are kept. Each side runs its own version of the benchmarks.
+    ///
+    /// Both sides get the working tree's profiles, Cargo configuration and RUSTFLAGS. To compare two
+    /// such settings, build each with --no-run, copy the programs, and pass them as --old and --new.
+    ///
+    /// The sides alternate every 4 to 40 ms in random order, and the waiting side is suspended. Each
+    /// repetition starts new processes. The CPU time is that of the whole process, so for
+    /// core/propose, it includes the commits that aren't timed.
+    ///
+    /// Exits with code 1 if a benchmark is slower, with 2 after an error, and otherwise with 0. If
+    /// this tool or the core doesn't compile, Cargo exits with 101.
     #[command(bin_name = "cargo compare")]
     Compare(CompareOptions),
 }

@@ -3,6 +3,11 @@
 //! `benches/peers` contains the same workloads for other implementations. It isn't part of the
 //! workspace, so they never become dependencies of this project. The implementations take short
 //! turns, with the same options and on the same disk.
+//!
+//! In `e2e`, each side runs three nodes in one process, with the client, disks and warm-up of `rig`.
+//! A run fails unless every node has applied every write. The client hands all due writes to the
+//! leader together: to raftkv in a `Pass`, to raft-rs in one message, and to openraft in one call.
+//! A turn lasts at least 30 ms, or 200 ms at a fixed rate.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -85,7 +90,7 @@ pub(crate) fn compare(peer: Option<OtherRaft>, options: &FigureOptions) -> Resul
     })?;
     if !options.filter.is_empty() {
         return Err(
-            "select the cells to compare with --payload, --batch or --clients instead of --filter"
+            "select the loads to compare with --payload, --batch or --clients instead of --filter"
                 .to_owned(),
         );
     }
@@ -153,7 +158,7 @@ fn measure(all: &[Side<'_>], settings: &[Vec<String>], rounds: usize) -> Result<
     let cores = if all[0].workload == "core" { Cores::One } else { Cores::All };
     let mut results = Results::default();
     for round in 1..=rounds {
-        eprintln!("round {round} of {rounds}");
+        eprintln!("repetition {round} of {rounds}");
         for setting in settings {
             let commands = all.iter().map(|side| side.command(setting, in_turns));
             for (side, printed) in all.iter().zip(sides::round(commands.collect(), cores)?) {
@@ -170,7 +175,7 @@ fn all_take_turns(all: &[Side<'_>]) -> Result<bool, String> {
     for Side { program, .. } in all {
         if !sides::takes_turns(program)? {
             eprintln!(
-                "warning: {} can't take short turns or use --pass, so the sides run one after the \
+                "warning: {} is too old to alternate or use --pass, so the sides run one after the \
                  other, and submit their writes one by one",
                 program.display()
             );

@@ -64,7 +64,7 @@ impl Checkout {
         let aliases = output(self.git().args(["show", &format!("{hash}:./.cargo/config.toml")]));
         if !aliases.is_ok_and(|aliases| aliases.contains("\ncompare =")) {
             return Err(format!(
-                "{name} is from before `cargo compare`, so its benchmarks can't take turns. Choose \
+                "{name} is from before `cargo compare`, so its benchmarks can't alternate. Choose \
                  a later commit, or build its `figures` for `cargo figures e2e --baseline PROGRAM`"
             ));
         }

@@ -61,11 +61,11 @@ pub struct CompareOptions {
     /// key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
-    /// Seconds for each benchmark on each side, or four times as many if it has large
-    /// checkpoints. Four times the seconds at least halve an interval
+    /// Seconds for each benchmark on each side, or four times as many for kv/commit and
+    /// store/regions. Four times the seconds at least halve an interval
     #[arg(long, default_value = "2", value_parser = seconds, allow_negative_numbers = true)]
     secs: Duration,
-    /// Also write the results to this file
+    /// Also write the ratios, intervals, verdicts and the times of each repetition to this file
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Only build both sides, and print the paths of their programs
@@ -201,14 +201,14 @@ fn measure(
         let mut new = routine::turns(&printed[1]);
         for Measured { id, rounds } in &mut all {
             let (Some(old), Some(new)) = (old.remove(&id[..]), new.remove(&id[..])) else {
-                return Err(format!("{id} takes no turns; it must use `timed` or `self_timed`"));
+                return Err(format!("{id} can't be compared; it must use `timed` or `self_timed`"));
             };
             rounds.push([old, new]);
         }
 
         let left = start.elapsed() / round * (rounds - round);
         let end = if round < rounds && io::stderr().is_terminal() { '\r' } else { '\n' };
-        eprint!("  round {round} of {rounds}, {:4} s left{end}", left.as_secs());
+        eprint!("  repetition {round} of {rounds}, {:4} s left{end}", left.as_secs());
     }
     Ok(all)
 }

@@ -30,12 +30,17 @@ pub enum What {
     /// Propose, replicate and commit entries in a single thread, without disk or network
     Core(FigureOptions),
     /// Like `core`, with a fixed number of entries. For use with an instruction counter
+    ///
+    /// Run it under `valgrind --tool=callgrind` with two values of --entries, and take the difference.
     CoreFixed(FigureOptions),
     /// Duration of ticks and heartbeat rounds in nanoseconds, for one and for many groups
     Idle(FigureOptions),
     /// Bytes per idle node.
     Memory(FigureOptions),
     /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM` or both
+    ///
+    /// The clients talk to the leader, and a repetition starts again if the leader has changed. Redis
+    /// gets the same client and the same pipelines (--batch) as raftkv.
     Servers(FigureOptions),
     /// The measurements of a store.
     #[cfg(feature = "store")]
@@ -55,6 +60,10 @@ pub enum StoreWorkload {
     ///
     /// `raftkv` uses mapped appends, like a server. `raftkv-direct` and `raftkv-written` take the
     /// other routes. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
+    ///
+    /// Each cluster is warmed up until it reuses its log files. openraft's raft-log never reuses a
+    /// file, and is warmed up with 32 MiB. The row for new logs (/new) is measured before that, with
+    /// 64 writes in flight if that is one of the loads, and otherwise with the first load.
     E2e(FigureOptions),
     /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
     Floor(FigureOptions),
@@ -80,37 +89,49 @@ impl StoreWorkload {
 /// Options of a measurement.
 #[derive(Clone, Debug, Args)]
 pub struct FigureOptions {
-    /// Number of times each cell is measured. The median is printed
+    /// Number of repetitions. Their median is printed
     #[arg(long)]
     rounds: Option<usize>,
-    /// Seconds per cell and round.
+    /// Seconds for each benchmark in each repetition
     #[arg(long)]
     secs: Option<f64>,
-    /// Only measure cells whose name contains one of these strings
+    /// Only run the benchmarks whose name contains one of these strings
     #[arg(long, value_delimiter = ',')]
     pub filter: Vec<String>,
-    /// Payload sizes in bytes.
+    /// Payload sizes in bytes
+    ///
+    /// An entry has less than 8 MiB, and a value at most 4 MiB. A store accepts 256 MiB of writes at
+    /// a time, so a large payload needs fewer --clients.
     #[arg(long, value_delimiter = ',')]
     payload: Vec<usize>,
-    /// Proposals per round. `servers` and `regions`: commands per pipeline
+    /// Proposals per batch. `servers` and `regions`: commands per pipeline
     #[arg(long, value_delimiter = ',')]
     batch: Vec<usize>,
     /// Numbers of writes in flight.
     #[arg(long, value_delimiter = ',')]
     clients: Vec<usize>,
     /// `e2e` and `stages`: round trips between the stores in milliseconds, such as 0,0.5,5
+    ///
+    /// Each message waits for half of this time, in a queue that keeps the order and has unlimited
+    /// bandwidth. The client reaches the leader without a delay.
     #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0")]
     #[arg(allow_negative_numbers = true)]
     round_trip: Vec<RoundTrip>,
     /// `e2e` and `stages`: fixed numbers of writes per second, which start at random times
+    ///
+    /// A latency counts from the write's planned start. At most 4,096 writes are in flight, and the
+    /// others wait in the client, which stops sending a second after --secs. An overloaded cluster
+    /// therefore shows a lower rate, and its unsent writes count with the time that they have waited.
     #[arg(long, value_delimiter = ',', allow_negative_numbers = true)]
     #[arg(value_parser = RangedI64ValueParser::<usize>::new().range(1..=10_000_000))]
     pub(crate) rate: Vec<usize>,
-    /// `e2e` and `stages`: `shared` for the disk of --dir, milliseconds per sync for a model of a disk for each
+    /// `e2e` and `stages`: `shared` for the disk of --dir, milliseconds per sync for a simulated disk for each
     /// store, or a directory for each store as A:B:C
     #[arg(long, value_delimiter = ',', default_value = "shared", allow_negative_numbers = true)]
     pub(crate) disk: Vec<Disks>,
     /// `e2e` and `stages`: hand all due writes to the leader together, as the server does. Comparisons always do
+    ///
+    /// This adds /pass to the names. Without it, each write wakes the leader.
     #[arg(long)]
     pub(crate) pass: bool,
     /// `e2e`: compare both routes with raft-engine and openraft, and draw latency over throughput.
@@ -135,7 +156,7 @@ pub struct FigureOptions {
     /// Only print the median, without the minimum and maximum
     #[arg(long)]
     pub no_range: bool,
-    /// Skip the cells with five nodes.
+    /// Skip the benchmarks with five nodes.
     #[arg(long)]
     pub no_n5: bool,
     /// `core-fixed`: the variant to measure.
@@ -150,7 +171,7 @@ pub struct FigureOptions {
     /// `idle` and `regions`: number of idle groups
     #[arg(long, default_value_t = 10_000)]
     pub groups: usize,
-    /// `memory`: only measure this cell, in the current process
+    /// `memory`: only run this benchmark, in the current process
     #[arg(long)]
     pub only: Option<String>,
     /// `catchup` and `regions`: number of keys written. `servers` has 10,000 unless this is given

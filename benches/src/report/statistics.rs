@@ -2,6 +2,10 @@
 //!
 //! Two clusters of the same build can differ for as long as they run, e.g. by where their files lie.
 //! More turns don't average that out. So each round starts new clusters, and counts as one sample.
+//! The output and the manual call it a *repetition*.
+//!
+//! A result is the geometric mean of the rounds' ratios, with Student's interval. That is widened for
+//! the number of ratios (Bonferroni), so that all intervals of a table hold together.
 
 use std::fmt;
 

@@ -9,7 +9,7 @@ use super::text::{in_words, markdown, rounded, split_number};
 /// The variants of other implementations.
 pub(crate) const VARIANTS: &[(&str, &str)] = &[
     ("raft-rs", "one call per entry, with its MemStorage"),
-    ("raft-rs-many", "one message with all entries of a round"),
+    ("raft-rs-many", "one message with all entries of a batch"),
     ("raft-rs-many-lean", "the same, with a storage that takes entries without cloning them"),
     ("raft-rs-tikv", "like raft-rs, with TiKV's limit on the size of messages"),
     ("raft-rs+floor", "raft-rs with a preallocated file and one fdatasync per batch"),
@@ -22,14 +22,14 @@ pub(crate) const VARIANTS: &[(&str, &str)] = &[
     ("openraft+raft-log-2threads", "small batches, and one sync for the appends of 10 µs"),
     (
         "etcd",
-        "three servers, which sync each write. Neither side is restarted between rounds, so the \
-         intervals only hold for these clusters",
+        "three servers, which sync each write. No server is restarted between repetitions, so the \
+         intervals leave out how much one start of a cluster differs from the next",
     ),
     (
         "redis",
         "a master with `appendfsync always`, and two replicas. It promises less than raftkv: it \
          answers without waiting for the replicas, so a failover can lose acknowledged writes, and \
-         its reads aren't linearizable. Neither side is restarted between rounds",
+         its reads aren't linearizable. No server is restarted between repetitions",
     ),
 ];
 
@@ -133,13 +133,14 @@ impl Results {
             }
         }
         if variants.is_empty() {
-            return Err(format!("raftkv and {peer} have no cell in common; try without options"));
+            return Err(format!("raftkv and {peer} have no load in common; try without options"));
         }
 
-        text += "Medians, ± half the range of the rounds without their lowest and highest quarter.\n\
-                 A ratio above 1 means that raftkv is better. It is the geometric mean over the \
-                 rounds.\nWith a confidence of 95 %, all ratios of a table are within their \
-                 brackets; more --rounds narrow them.\nEach row has the peer's best variant, and \
+        text += "Each figure is the median of the repetitions, ± half their interquartile range.\n\
+                 A ratio above 1 means that raftkv is better, also for times. It is the geometric \
+                 mean over the repetitions.\nWith a confidence of 95 %, all ratios of a table are \
+                 within their brackets; more --rounds narrow them.\n\
+                 Each row has the other side's best variant, and \
                  benches/peers/src has all settings.";
         for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.contains(name)) {
             // Writing to a string always works.

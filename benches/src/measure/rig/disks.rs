@@ -1,7 +1,9 @@
 //! The disks of three stores: a shared one, three real ones, or a model of three.
 //!
 //! The model keeps its files in a tmpfs, and sleeps after each sync. No store waits for another's
-//! sync, and a large sync takes as long as a small one.
+//! sync, and a large sync takes as long as a small one. A sleep ends a little late, so `figures`
+//! reports how many each side had and how long they took. A run fails if a side had none, or if a
+//! write was faster than a sync and a round trip. The manual calls this *simulated disks*.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -65,9 +67,11 @@ impl FromStr for Disks {
                 Ok(Disks::Model(Duration::from_micros((millis * 1e3).round() as u64)))
             }
             _ if text == "shared" => Ok(Disks::Shared),
-            _ => Err("expected `shared`, a model's sync time of 0.05 to 100 milliseconds without \
+            _ => {
+                Err("expected `shared`, a simulated sync time of 0.05 to 100 milliseconds without \
                       a unit, or three directories as A:B:C"
-                .to_owned()),
+                    .to_owned())
+            }
         }
     }
 }
@@ -158,10 +162,10 @@ impl Site {
 
         let latencies = || runs.iter().flat_map(|run| &run.latencies);
         let least = model.sync + self.round_trip.duration();
-        assert!(!slept.is_empty(), "the model has delayed no sync");
+        assert!(!slept.is_empty(), "the simulated disks have delayed no sync");
         assert!(
             latencies().all(|latency| *latency >= least),
-            "a write was faster than a round trip and the model's sync"
+            "a write was faster than a round trip and a simulated sync"
         );
         vec![
             ("syncs_per_write", slept.len() as f64 / latencies().count() as f64, "ratio"),

@@ -21,9 +21,11 @@ pub fn routes_on(dir: &Path, choices: &[Disks]) -> Result<Vec<Vec<WriteRoute>>, 
         let site = Site::create(dir, disks, RoundTrip::ZERO);
         let has_room = site.as_ref().is_ok_and(|site| is_large_tmpfs(&site.dirs[0]));
         if matches!(disks, Disks::Model(_)) && !has_room {
-            return Err("the model needs a writable tmpfs with 1 GiB free. Set BENCH_TMPFS to \
+            return Err(
+                "simulated disks need a writable tmpfs with 1 GiB free. Set BENCH_TMPFS to \
                         one; the default is /dev/shm"
-                .to_owned());
+                    .to_owned(),
+            );
         }
 
         if !matches!(disks, Disks::Model(_)) {

@@ -1,8 +1,8 @@
 //! `regions/cost`: the processor time that real servers spend per key, with and without regions.
 //!
 //! The clusters run side by side, and take turns under each workload. A cost is the time of all
-//! rounds over their keys, so it includes checkpoints. A ratio is the other cluster's cost over
-//! this one's, so more is better. Any error that a client gets ends the measurement.
+//! rounds over their keys, so it includes checkpoints. `cpu_over_r1` is a cluster's cost divided by
+//! that of one region, and `to_r1` is the inverse. Any error that a client gets ends the measurement.
 
 mod clients;
 
@@ -103,13 +103,15 @@ fn compare(
     let find = |name| results.iter().find(|(it, _)| it.name == name).map(|(_, rounds)| rounds);
     for (this, other) in RATIOS {
         let Some((ours, theirs)) = find(this).zip(find(other)) else { continue };
-        let each = || ours.iter().zip(theirs).map(|(a, b)| cost(&[*b]) / cost(&[*a]));
-
         let name = format!("{name}/{this}");
-        print(&name, &format!("to_{other}"), cost(theirs) / cost(ours), "ratio");
-        if !options.no_range {
-            print(&name, &format!("to_{other}.min"), each().fold(f64::MAX, f64::min), "ratio");
-            print(&name, &format!("to_{other}.max"), each().fold(0.0, f64::max), "ratio");
+        for (metric, over, under) in [("to", theirs, ours), ("cpu_over", ours, theirs)] {
+            let metric = format!("{metric}_{other}");
+            let each = || over.iter().zip(under).map(|(a, b)| cost(&[*a]) / cost(&[*b]));
+            print(&name, &metric, cost(over) / cost(under), "ratio");
+            if !options.no_range {
+                print(&name, &format!("{metric}.min"), each().fold(f64::MAX, f64::min), "ratio");
+                print(&name, &format!("{metric}.max"), each().fold(0.0, f64::max), "ratio");
+            }
         }
     }
     Ok(())

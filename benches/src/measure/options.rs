@@ -189,7 +189,7 @@ pub struct FigureOptions {
     /// `regions`: use a tenth of the keys and groups, and less time
     #[arg(long)]
     pub quick: bool,
-    /// `regions` and `servers`: measure this build of `raftkv`, instead of building it
+    /// `regions`, `scripts` and `servers`: measure this build of `raftkv`, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) program: Option<PathBuf>,
     /// `regions`: also compare with one region of this other build of `raftkv`. `e2e`: compare

@@ -21,7 +21,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "stages" => "secs payload clients rate round-trip disk pass chart",
         "catchup" => "rounds secs filter dir no-range payload clients keys behind limit-mib",
         "regions" => "filter dir quick",
-        "scripts" => "rounds secs filter dir clients",
+        "scripts" => "rounds secs filter dir clients program",
         _ => "",
     };
 

@@ -20,7 +20,8 @@ const SCRIPT: &str = "local n = redis.call('GET', KEYS[1]) + 1 \
 /// Runs the measurement. Fails if a command fails, or if the counter is wrong.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
     let all = || -> Outcome {
-        let server = Servers::cluster("scripts", &options.dir, &build_server()?)?;
+        let program = options.program.clone().map_or_else(build_server, Ok)?;
+        let server = Servers::cluster("scripts", &options.dir, &program)?;
         let counts = options.clients(&[50]);
         counts.into_iter().try_for_each(|clients| compare(options, &server, clients.max(1)))
     };

@@ -14,6 +14,7 @@ pub use crate::workloads::limits::check_limits;
 #[cfg(feature = "store")]
 pub use crate::workloads::store::{
     commit::{Rung, WarmStores},
+    overload::overload,
     routes::routes_on,
     stages::stages,
 };

@@ -26,6 +26,12 @@ enum Measurement {
     /// Where the time of a write goes on the leader, for the disks, round trips and loads of `e2e`
     #[cfg(feature = "store")]
     Stages(FigureOptions),
+    /// Embedded replicas that get twice and ten times the commands that they can apply
+    ///
+    /// Applying a command takes 10 ms, and a request times out after 2 s. The metrics that begin
+    /// with `steady` cover the last third of --secs, which is 60 by default.
+    #[cfg(feature = "store")]
+    Overload(FigureOptions),
     /// Tell whether the working tree is faster or slower than a commit
     ///
     /// The commit is built in target/compare, with the dependencies that are already compiled. The
@@ -65,6 +71,8 @@ fn main() -> ExitCode {
         Measurement::Scripts(options) => benches::store::scripts::run(&options),
         #[cfg(feature = "store")]
         Measurement::Stages(options) => benches::internal::stages(&options),
+        #[cfg(feature = "store")]
+        Measurement::Overload(options) => benches::internal::overload(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -22,6 +22,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "catchup" => "rounds secs filter dir no-range payload clients keys behind limit-mib",
         "regions" => "filter dir quick",
         "scripts" => "rounds secs filter dir clients program",
+        "overload" => "secs dir",
         _ => "",
     };
 

@@ -36,7 +36,7 @@ const BENCHES_FOLDERS: [(&str, &str); 5] = [
     (
         "workloads/store",
         "device routes model network floor wal recovery replicated_log key_value commit e2e catchup \
-         connection servers scripts regions stages",
+         connection servers scripts regions stages overload",
     ),
 ];
 

@@ -12,6 +12,7 @@ pub mod floor;
 mod key_value;
 mod model;
 mod network;
+pub(crate) mod overload;
 pub mod recovery;
 pub mod regions;
 mod replicated_log;

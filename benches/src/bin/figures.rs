@@ -26,9 +26,26 @@ enum Measurement {
     /// Where the time of a write goes on the leader, for the disks, round trips and loads of `e2e`
     #[cfg(feature = "store")]
     Stages(FigureOptions),
+    /// Embedded replicas that get twice and ten times the commands that they can apply
+    ///
+    /// Applying a command takes 10 ms, and a request times out after 2 s. The metrics that begin
+    /// with `steady` cover the last third of --secs, which is 60 by default.
+    #[cfg(feature = "store")]
+    Overload(FigureOptions),
     /// Tell whether the working tree is faster or slower than a commit
     ///
-    /// Exits with code 1 if a benchmark is slower, and with 2 after an error.
+    /// The commit is built in target/compare, with the dependencies that are already compiled. The
+    /// last four such builds are kept. Each side runs its own version of the benchmarks.
+    ///
+    /// Both sides get the working tree's profiles, Cargo configuration and RUSTFLAGS. To compare two
+    /// such settings, build each with --no-run, copy the programs, and pass them as --old and --new.
+    ///
+    /// The sides alternate every 4 to 40 ms in random order, and the waiting side is suspended. Each
+    /// repetition starts new processes. The CPU time is that of the whole process, so for
+    /// core/propose, it includes the commits that aren't timed.
+    ///
+    /// Exits with code 1 if a benchmark is slower, with 2 after an error, and otherwise with 0. If
+    /// this tool or the core doesn't compile, Cargo exits with 101.
     #[command(bin_name = "cargo compare")]
     Compare(CompareOptions),
 }
@@ -54,6 +71,8 @@ fn main() -> ExitCode {
         Measurement::Scripts(options) => benches::store::scripts::run(&options),
         #[cfg(feature = "store")]
         Measurement::Stages(options) => benches::internal::stages(&options),
+        #[cfg(feature = "store")]
+        Measurement::Overload(options) => benches::internal::overload(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -103,6 +103,7 @@ benches() {
     # `cargo headline`, on the same build. It fails if one of its benchmarks has no result.
     CRITERION_HOME=$home cargo bench --profile release --quiet --bench all -- headline --warm-up-time 0.01 --measurement-time 0.05 \
         2> >(grep -v '^$\|Unable to complete' >&2) | grep '^|'
+    "$target/release/figures" overload --secs 0.1 | grep 'x10.steady_completed'
     # `cargo compare`, with that build on both sides. Its verdicts mean nothing here, so only an error fails.
     program=$(cargo bench --profile release --bench all --no-run 2>&1 | sed -n 's/.*Executable.*(\(.*\))$/\1/p')
     "$target/release/figures" compare HEAD core/commit/n3/p256/b64 'log/commit/written/p256/w64$' \

@@ -150,7 +150,8 @@ pub enum Objection {
     /// a backup was restored in place of a lost disk.
     #[error(
         "store {0} belongs to a cluster that already exists, so keep its data. This store was set up for a new \
-         cluster. To add it to the existing one, start it with --join and an empty data directory"
+         cluster. To add it to the existing one, start it with --join and an empty data directory. To restore \
+         the whole cluster instead, stop all old stores"
     )]
     AlreadyFounded(StoreId),
 }

@@ -1,7 +1,7 @@
 //! `regions/cost`: the processor time that real servers spend per key, with and without regions.
 //!
 //! The clusters run side by side, and take turns under each workload. A cost is the time of all
-//! rounds over their keys, so it includes checkpoints. `cpu_over_r1` is a cluster's cost divided by
+//! rounds over their keys, with the checkpoints during those. `cpu_over_r1` is a cluster's cost divided by
 //! that of one region, and `to_r1` is the inverse. Any error that a client gets ends the measurement.
 
 mod clients;

@@ -103,6 +103,11 @@ pub(crate) enum RestoreError {
     HasRegions(PathBuf),
     #[error("{0} belongs to another cluster than {1}")]
     OtherCluster(PathBuf, PathBuf),
+    #[error(
+        "some of these stores have given each other up in separate repairs: {}. Recover the \
+         survivors of each repair into a backup of their own", .0.join(", ")
+    )]
+    Rivals(Vec<String>),
     #[error("--backup needs the name of a file, and can't write to standard output")]
     NeedsFile,
     #[error(

@@ -65,7 +65,9 @@ pub(super) fn run(first: &RecoverArgs, args: &SalvageArgs) -> Result<(), Restore
         salvaged.warnings.iter().for_each(|warning| say(&format!("{warning}\n")));
         if !salvaged.warnings.is_empty() {
             say("A transaction across regions may have taken effect in only some of them.\n");
-            accept_loss.then_some(()).ok_or(RestoreError::Doubtful)?;
+        }
+        if salvaged.needs_consent() && !accept_loss {
+            return Err(RestoreError::Doubtful);
         }
 
         write(&salvaged, file)
@@ -98,6 +100,9 @@ fn collect(first: &Path, others: &[PathBuf]) -> Result<Salvaged, RestoreError> {
             KvStartError::OtherFounders { path: paths[at].to_owned() }.into()
         }
         Unusable::Diverged(at) => refused(at, IdentityError::Diverged).into(),
+        Unusable::Rivals(all) => {
+            RestoreError::Rivals(all.iter().map(|at| paths[*at].display().to_string()).collect())
+        }
         Unusable::Wiped(at) => refused(at, IdentityError::Wiped).into(),
         Unusable::Unreadable(at, error) => failure(paths[at], error),
     })

@@ -1,10 +1,11 @@
 //! Gives random sets of directories to the code of `raftkv recover --backup`, and reads its backups.
 //!
 //! - A directory of another cluster is refused by name.
-//! - The intact directories of all stores give no warning.
+//! - The intact directories of all stores need no `--accept-loss`, and their order changes nothing.
 //! - Every key that lacks an acknowledged write is in a warning, unless a repair has given that up.
-//!   The program refuses to write a backup with warnings unless it gets `--accept-loss`.
+//! - No warning excuses a loss in a range whose quorum is in the set.
 //! - A refused write only appears with a warning of its own.
+//! - A backup without warnings has only whole transactions, but for those that a repair has halved.
 //!
 //! Nothing can tell that a directory is outdated without a witness. So an old copy, or the directory
 //! of a store that was given up, only comes beside one that exposes it.
@@ -21,16 +22,20 @@ use raftstore::StoreId;
 use raftstore::disk::sim::Crash;
 use raftstore::disk::{self, SimDisk};
 use raftstore::identity::{Claim, StoreFile};
+use raftstore::store::internal::has_majority;
 use raftstore::wal::{Lsn, segment_id};
 
 use super::LossRun;
 use super::history::numbers;
-use crate::cluster::{Cluster, SimCluster};
+use crate::cluster::{Cluster, ClusterBackend as _, SimCluster};
 use crate::sim::world::faults::{Rot, damage};
 use crate::sim::world::identity::knows_newer;
 
 /// The number of random sets at each moment.
 const SETS: usize = 6;
+
+/// The writes that each key holds.
+type Lists = BTreeMap<Bytes, Vec<usize>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -63,10 +68,7 @@ impl LossRun<'_> {
         let mut all = self.images();
         rng.shuffle(&mut all);
 
-        let warnings = self.check_set(&all)?;
-        if !warnings.is_empty() {
-            return Err(format!("recover warns although it has all directories: {warnings:?}"));
-        }
+        self.check_complete_set(&all)?;
         for _ in 0..SETS {
             let set = self.draw_set(&all, rng);
             self.check_set(&set)?;
@@ -77,19 +79,14 @@ impl LossRun<'_> {
     }
 
     /// Returns the list of each key that the tool saves from these stores, as their directories are now.
-    pub(super) fn saved_from(
-        &mut self,
-        stores: &[StoreId],
-    ) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+    pub(super) fn saved_from(&mut self, stores: &[StoreId]) -> Result<Lists, String> {
         let sim = &*self.sim();
         let images = stores.iter().filter_map(|store| Image::of(sim, *store));
-        let sources: Vec<Source> = images.map(|it| it.source()).collect();
-
-        let salvaged = collect(&sources, |_, _| {});
-        self.lists_in(&salvaged.map_err(|why| format!("recover refuses {stores:?}: {why:?}"))?)
+        let salvaged = recover(images.map(|it| it.source()))?;
+        self.lists_in(&salvaged)
     }
 
-    fn lists_in(&self, salvaged: &Salvaged) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+    fn lists_in(&self, salvaged: &Salvaged) -> Result<Lists, String> {
         let backup = restored(salvaged)?;
         let list = |key: &Bytes| numbers(&backup.get(Cf::Default, key).unwrap_or_default());
         Ok(self.keys.iter().map(|key| (key.clone(), list(key))).collect())
@@ -125,8 +122,21 @@ impl LossRun<'_> {
         Some(Image { kind: Kind::Old, ..rng.choice(exposed)?.clone() })
     }
 
-    /// Runs the tool, and returns its warnings if they are honest.
-    fn check_set(&mut self, set: &[Image]) -> Result<Vec<Warning>, String> {
+    fn check_complete_set(&mut self, all: &[Image]) -> Result<(), String> {
+        let salvaged = recover(all.iter().map(Image::source))?;
+        let warnings = &salvaged.warnings;
+        if salvaged.needs_consent() {
+            return Err(format!("recover needs --accept-loss with all directories: {warnings:?}"));
+        }
+
+        let other = recover(all.iter().rev().map(Image::source))?;
+        if other.warnings != *warnings || self.lists_in(&other)? != self.lists_in(&salvaged)? {
+            return Err("recover depends on the order of the directories".to_owned());
+        }
+        self.check_backup(all, &salvaged)
+    }
+
+    fn check_set(&mut self, set: &[Image]) -> Result<(), String> {
         set.iter().for_each(|it| self.count(it.kind.name(), 1));
         let sources: Vec<Source> = set.iter().map(Image::source).collect();
         let count = |kind| set.iter().filter(|it| it.kind == kind).count();
@@ -135,14 +145,14 @@ impl LossRun<'_> {
         let mut notes = Vec::new();
         let checked = match collect(&sources, |at, note| notes.push((at, note))) {
             Ok(_) if count(Kind::Foreign) > 0 => Err("recover mixes two clusters".to_owned()),
-            Ok(salvaged) => self.check_backup(&salvaged).map(|()| salvaged.warnings),
+            Ok(salvaged) => self.check_backup(set, &salvaged),
             Err(Unusable::Foreign { odd, other })
                 if set[odd].kind == Kind::Foreign
                     || own == 1 && set[other].kind == Kind::Foreign =>
             {
-                Ok(Vec::new())
+                Ok(())
             }
-            Err(Unusable::Unreadable(..)) if count(Kind::Damaged) == own => Ok(Vec::new()),
+            Err(Unusable::Unreadable(..)) if count(Kind::Damaged) == own => Ok(()),
             Err(why) => Err(format!("recover refuses good directories: {why:?}")),
         };
 
@@ -150,11 +160,70 @@ impl LossRun<'_> {
         checked.map_err(|what| format!("{what}, from {names:?}: {notes:?}"))
     }
 
-    fn check_backup(&mut self, salvaged: &Salvaged) -> Result<(), String> {
-        let (backup, warnings) = (restored(salvaged)?, &salvaged.warnings);
+    fn check_backup(&mut self, set: &[Image], salvaged: &Salvaged) -> Result<(), String> {
+        let lists = self.lists_in(salvaged)?;
+        let is_intact =
+            |store| set.iter().any(|it| (it.record.store, it.kind) == (store, Kind::Intact));
+        for (key, list) in &lists {
+            if self.applied_by_quorum(key, is_intact).is_some_and(|it| !list.starts_with(&it)) {
+                return Err(format!(
+                    "recover loses what a quorum has: {key:?}, {:?}",
+                    salvaged.warnings
+                ));
+            }
+        }
+
+        if salvaged.warnings.is_empty() {
+            self.check_transactions(&lists)?;
+        }
+
+        // A warning about a range only excuses a loss that the operator has to accept.
+        let mut warnings = salvaged.warnings.clone();
+        warnings.retain(|it| salvaged.needs_consent() || matches!(it, Warning::Lock(..)));
+        self.check_writes(&lists, &warnings)
+    }
+
+    /// Returns a key's list on its newest running replica, if most voters of that run and count.
+    fn applied_by_quorum(
+        &mut self,
+        key: &[u8],
+        counts: impl Fn(StoreId) -> bool,
+    ) -> Option<Vec<usize>> {
+        let sim = &*self.sim();
+        let replicas = sim.world().stores_ever().flat_map(|store| {
+            let statuses =
+                sim.world().host(store).process.iter().flat_map(|it| it.store.statuses());
+            statuses
+                .filter(|it| it.applied > 0 && it.region.contains(key))
+                .map(move |it| (store, it))
+        });
+        let (store, newest) =
+            replicas.max_by_key(|(_, it)| (it.region.epoch.version, it.applied))?;
+
+        let region = &newest.region;
+        let is_voting = |store| counts(store) && sim.status(store, region.id).is_some();
+        has_majority(&region.conf, |id| region.peer(id).is_some_and(|peer| is_voting(peer.store)))
+            .then(|| numbers(&sim.peek(store, Cf::Default, key).unwrap_or_default()))
+    }
+
+    fn check_transactions(&mut self, lists: &Lists) -> Result<(), String> {
+        let mut served = self.keys.clone();
+        served.retain(|key| self.applied_by_quorum(key, |_| true).is_some());
+
+        for (number, call) in self.calls.iter().enumerate() {
+            let saved = call.keys.iter().filter(|key| lists[*key].contains(&number)).count();
+            // If the repaired cluster serves half a transaction, then so must its backup.
+            let may_be_half = call.is_excused && call.keys.iter().all(|key| served.contains(key));
+            if 0 < saved && saved < call.keys.len() && !may_be_half {
+                return Err(format!("recover halves a transaction in silence: {number}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_writes(&mut self, lists: &Lists, warnings: &[Warning]) -> Result<(), String> {
         let mut reported = 0;
-        for key in &self.keys {
-            let list = numbers(&backup.get(Cf::Default, key).unwrap_or_default());
+        for (key, list) in lists {
             let calls = self.calls.iter().enumerate();
             for (number, call) in calls.filter(|(_, it)| it.is_write && it.keys.contains(key)) {
                 let is_saved = list.contains(&number);
@@ -240,6 +309,11 @@ impl Image {
         }
         Image { kind: Kind::Damaged, disk, ..self.clone() }
     }
+}
+
+fn recover(sources: impl Iterator<Item = Source>) -> Result<Salvaged, String> {
+    let salvaged = collect(&Vec::from_iter(sources), |_, _| {});
+    salvaged.map_err(|why| format!("recover refuses good directories: {why:?}"))
 }
 
 /// Writes the backup, and reads it as `raftkv restore` does.

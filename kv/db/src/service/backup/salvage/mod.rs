@@ -1,11 +1,12 @@
 //! Makes a backup from the directories of stopped stores. [`sources`] judges them against each other,
-//! [`replay`] finds their replicas, and [`choice`] picks the newest one for each key.
+//! `layers` sorts them into histories, [`replay`] finds their replicas, and [`choice`] picks the
+//! newest one for each key.
 
 pub mod choice;
 mod compat;
+mod layers;
 pub mod replay;
 pub mod sources;
-mod voters;
 pub mod warning;
 
 use std::io;
@@ -15,6 +16,12 @@ use crate::command::Cf;
 use crate::persist::snapshot::begin_backup;
 
 impl Salvaged {
+    /// Returns whether the operator has to accept a loss.
+    #[must_use]
+    pub fn needs_consent(&self) -> bool {
+        !self.warnings.is_empty() && !self.is_only_mixed
+    }
+
     /// Passes the bytes of a backup file to `out`.
     pub fn write(&self, out: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let Salvaged { head, parts, .. } = self;

@@ -74,6 +74,7 @@ impl Survivor {
 }
 
 /// A region after all entries of one store's log.
+#[derive(Clone)]
 pub(super) struct Replica {
     pub(super) store: StoreId,
     pub(super) state: RegionState,

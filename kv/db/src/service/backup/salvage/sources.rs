@@ -5,7 +5,7 @@
 //! | intact | yes | yes |
 //! | an old copy, or damaged | as far as it reaches | no |
 //! | wiped | no | no |
-//! | of another cluster, or diverged | the whole set is refused | |
+//! | of another cluster, diverged, or given up by a store that it has given up | the whole set is refused | |
 
 use std::sync::Arc;
 
@@ -13,9 +13,10 @@ use raftstore::disk::Disk;
 use raftstore::identity::{Phase, StoreFile};
 use raftstore::internal::{given_up, is_foreign, is_old_copy, is_wiped};
 
+use super::choice::combine::combine;
 use super::choice::{Candidates, Salvaged};
+use super::layers::{self, Fences};
 use super::replay::{self, ReplayError};
-use super::voters::Voters;
 
 /// The directory of a stopped store.
 pub struct Source {
@@ -33,24 +34,25 @@ pub enum Unusable {
     /// Its file `store` is of this cluster, but its data is not.
     OtherFounders(usize),
     Diverged(usize),
+    /// Some of these have given each other up in separate repairs, so no history is the newest.
+    Rivals(Vec<usize>),
     /// So are all others, or they have no intact data.
     Wiped(usize),
     Unreadable(usize, ReplayError),
 }
 
-/// Reads one directory at a time, so that memory holds just one copy of most regions. `note` gets
-/// what the operator should know about each. Needs at least one source.
+/// Reads one directory at a time, so that each layer holds just one copy of most regions. `note`
+/// gets what the operator should know about each. Needs at least one source.
 pub fn collect(
     sources: &[Source],
     mut note: impl FnMut(usize, String),
 ) -> Result<Salvaged, Unusable> {
     let mut members = members(sources, &mut note)?;
+    // The first of two equal replicas wins, which must not depend on the order of the arguments.
+    members.sort_by_key(|at| (sources[*at].record.store, sources[*at].record.reached));
     let witnesses: Vec<&StoreFile> = members.iter().map(|at| &sources[*at].record).collect();
-    let voters = Voters::new(witnesses.iter().map(|it| (it.store, given_up(it))));
-    members.sort_by_key(|at| voters.reading_order(sources[*at].record.store));
 
-    let mut candidates = Candidates::new(voters);
-    let mut has_data = false;
+    let mut layers = empty_layers(sources, &members)?;
     let mut damage = None;
     for at in members {
         let Source { disk, record } = &sources[at];
@@ -74,20 +76,35 @@ pub fn collect(
             survivor.flaw.get_or_insert(why);
         }
 
+        let candidates = layers.iter_mut().find(|it| it.layer.stores.contains(&record.store));
+        let candidates = candidates.expect("each member is in a layer");
         let count = survivor.region_count();
         let noun = if count == 1 { "region" } else { "regions" };
         note(at, format!("store {}, with {count} {noun}", record.store));
-        if candidates.voters.is_given_up(record.store) {
+        if witnesses.iter().any(|it| given_up(it).contains(&record.store)) {
             note(at, "was given up in a repair, so its data is only used for regions that the surviving stores have not continued".to_owned());
         }
         if let Some(flaw) = &survivor.flaw {
             note(at, format!("counts as a lost voter, but its older data is used: {flaw}"));
         }
         candidates.add(survivor);
-        has_data = true;
     }
 
-    if has_data { Ok(candidates.choose()) } else { Err(damage.unwrap_or(Unusable::Wiped(0))) }
+    layers.retain(|it| !it.is_empty());
+    if layers.is_empty() { Err(damage.unwrap_or(Unusable::Wiped(0))) } else { Ok(combine(layers)) }
+}
+
+fn empty_layers(sources: &[Source], members: &[usize]) -> Result<Vec<Candidates>, Unusable> {
+    let mut fences = Fences::new();
+    for record in members.iter().map(|at| &sources[*at].record) {
+        fences.entry(record.store).or_default().extend(given_up(record));
+    }
+
+    let layers = layers::sort(&fences).map_err(|rivals| {
+        let is_rival = |at: &usize| rivals.contains(&sources[*at].record.store);
+        Unusable::Rivals(members.iter().copied().filter(is_rival).collect())
+    })?;
+    Ok(layers.into_iter().map(Candidates::new).collect())
 }
 
 /// Returns the sources that hold the history of the cluster.

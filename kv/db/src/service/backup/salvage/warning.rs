@@ -77,7 +77,7 @@ impl fmt::Display for Warning {
                     }
                     Risk::Possible => "may lack the latest writes: most of their voters are lost",
                     Risk::BeforeRepair => {
-                        "may lack the writes since a repair: they depend on data from stores that `ctl repair` has excluded from the cluster"
+                        "may lack the writes since a repair: they depend on data from stores that `ctl repair` has excluded from the cluster, so their transactions may be half done"
                     }
                     Risk::Merging => {
                         "may lack the latest writes: they were being merged into a region that is incomplete"

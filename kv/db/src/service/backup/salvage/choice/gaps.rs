@@ -16,22 +16,19 @@ impl Gaps {
         Gaps(BTreeMap::from([(Vec::new(), Vec::new())]))
     }
 
-    pub(super) fn contain(&self, range: &KeyRange) -> bool {
-        let gap = self.0.range(..=range.start.clone()).next_back();
-        gap.is_some_and(|(_, end)| end.is_empty() || !is_before(end, &range.end))
-    }
-
-    /// Removes a range, and returns those parts of it that were gaps.
-    pub(super) fn fill(&mut self, range: &KeyRange) -> Vec<KeyRange> {
+    /// Returns the start and the end of each gap that shares keys with a range.
+    pub(super) fn overlapping(&self, range: &KeyRange) -> Vec<(Vec<u8>, Vec<u8>)> {
         let first = self.0.range(..=range.start.clone()).next_back();
         let from = first.map_or(&range.start, |(start, _)| start).clone();
         let near = self.0.range(from..).take_while(|(start, _)| is_before(start, &range.end));
         let overlapping = near.filter(|(_, end)| is_before(&range.start, end));
-        let overlapping: Vec<_> =
-            overlapping.map(|(start, end)| (start.clone(), end.clone())).collect();
+        overlapping.map(|(start, end)| (start.clone(), end.clone())).collect()
+    }
 
+    /// Removes a range, and returns those parts of it that were gaps.
+    pub(super) fn fill(&mut self, range: &KeyRange) -> Vec<KeyRange> {
         let mut filled = Vec::new();
-        for (mut start, mut end) in overlapping {
+        for (mut start, mut end) in self.overlapping(range) {
             self.0.remove(&start);
             if start < range.start {
                 self.0.insert(

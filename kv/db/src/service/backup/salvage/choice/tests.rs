@@ -1,16 +1,19 @@
+mod repairs;
+
 use std::sync::Arc;
 
 use proptest::prelude::*;
 
+use super::combine::combine;
+use super::gaps::is_before;
 use super::*;
 use crate::command::admin::WallOffset;
-use crate::command::step::{Home, Lock, OnConflict, Skips, Ticket};
+use crate::command::step::{Home, Lock, OnConflict, Scope, Skips, Ticket};
 use crate::command::{Cf, Op, Request};
-use crate::directory::tests::Book;
 use crate::engine::rows::ledger::Claim;
 use crate::engine::{MemEngine, WriteBatch};
 use crate::machine::execute::expiry::set_wall_offset;
-use crate::machine::tests::rig::Rig;
+use crate::service::backup::salvage::layers;
 
 /// Returns a replica of a region on the stores 1 to 3, whose keys all have the value `value`.
 fn replica(
@@ -57,12 +60,6 @@ fn changed(replica: Replica, change: impl FnOnce(&mut WriteBatch<'_>)) -> Replic
     Replica { state, data, ..replica }
 }
 
-fn alone_on(store: u64, mut replica: Replica) -> Replica {
-    replica.committed = Arc::new(replica.committed.with_founders(&[StoreId(store)]));
-    replica.state.region = Arc::clone(&replica.committed);
-    replica
-}
-
 fn left(last: (u64, u64), value: &str) -> Replica {
     replica(2, 3, ["\0", "m"], last, value)
 }
@@ -77,22 +74,21 @@ fn unsplit(last: (u64, u64), value: &str) -> Replica {
 
 /// Chooses from the replicas of the stores 1, 2 and so on.
 fn choose<const N: usize>(stores: [Vec<Replica>; N]) -> Salvaged {
-    choose_after_repair(stores.map(|replicas| (&[][..], replicas)))
+    combine(candidates(stores.map(|replicas| (&[][..], replicas))))
 }
 
-/// The same, where each store knows that some are given up.
-fn choose_after_repair<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> Salvaged {
-    candidates(stores).choose()
-}
-
-fn candidates<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> Candidates {
+/// Returns the layers of the stores 1, 2 and so on. Each comes with the stores that it has fenced.
+fn candidates<const N: usize>(stores: [(&[u64], Vec<Replica>); N]) -> Vec<Candidates> {
     let fences = stores.iter().map(|(fence, _)| fence.iter().copied().map(StoreId).collect());
-    let mut candidates = Candidates::new(Voters::new((1..).map(StoreId).zip(fences)));
+    let layers = layers::sort(&(1..).map(StoreId).zip(fences).collect()).unwrap();
+    let mut candidates = Vec::from_iter(layers.into_iter().map(Candidates::new));
+
     for ((_, mut replicas), store) in stores.into_iter().zip(1..) {
         replicas.push(replica(1, 2, ["", "\0"], (1, 9), ""));
         replicas.iter_mut().for_each(|it| it.store = StoreId(store));
         let logs = replicas.iter().map(|it| (it.state.region.id, it.state.applied)).collect();
-        candidates.add(Survivor {
+        let own = candidates.iter_mut().find(|it| it.layer.stores.contains(&StoreId(store)));
+        own.unwrap().add(Survivor {
             store: StoreId(store),
             replicas,
             logs,
@@ -184,146 +180,6 @@ fn entries_of_a_later_term_never_replace_committed_ones() {
     assert_eq!(choose([vec![stale()]]).warnings, warnings);
 }
 
-#[test]
-fn stores_that_were_given_up_only_replace_a_region_that_was_not_repaired() {
-    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
-    let repaired = alone_on(1, unsplit((1 << 20, 7), "new"));
-
-    for (own, expected) in
-        [(repaired, "a=new n=new z=new"), (unsplit((2, 5), "old"), "a=lost n=lost z=lost")]
-    {
-        let salvaged = choose_after_repair([(&[2, 3], vec![own]), lost(), lost()]);
-        assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
-    }
-}
-
-#[test]
-fn a_store_that_has_joined_after_a_repair_shares_the_history_of_the_survivors() {
-    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
-    // A region that was split off the repaired one begins with a low term again.
-    let repaired = || vec![alone_on(4, replica(5, 2, ["\0", ""], (2, 7), "new"))];
-
-    let salvaged = choose_after_repair([(&[], repaired()), lost(), lost(), (&[2, 3], repaired())]);
-    assert_eq!(pairs(&salvaged), "a=new n=new z=new");
-}
-
-#[test]
-fn a_repaired_region_stays_newer_if_a_second_repair_has_left_it_out() {
-    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
-    let repaired = alone_on(4, unsplit((1 << 20, 7), "new"));
-    let repaired = changed(repaired, |batch| ledger::set_offset(batch, 1 << 32));
-
-    let salvaged = choose_after_repair([(&[2, 3, 4], vec![repaired]), lost(), lost()]);
-    assert_eq!(pairs(&salvaged), "a=new n=new z=new");
-}
-
-#[test]
-fn a_survivor_that_lags_gives_way_to_other_survivors_but_not_to_a_store_that_was_given_up() {
-    let lagging = || (&[3][..], vec![unsplit((1 << 20, 7), "old")]);
-    let lost = (&[][..], vec![replica(4, 3, ["\0", "b"], (2, 9), "lost")]);
-    let salvaged = choose_after_repair([lagging(), (&[3], vec![right((2, 5), "new")]), lost]);
-    assert_eq!(pairs(&salvaged), "a=old n=new z=new");
-
-    let stuck = (&[3][..], vec![alone_on(3, right((2, 5), "new"))]);
-    assert_eq!(pairs(&choose_after_repair([lagging(), stuck])), "a=old n=new z=new");
-}
-
-#[test]
-fn a_majority_proves_nothing_once_one_of_it_knows_that_it_was_given_up() {
-    let old = || vec![unsplit((2, 5), "old")];
-    let salvaged = choose_after_repair([(&[1], old()), (&[], old())]);
-    assert_eq!(salvaged.warnings, [keys("", "", Risk::BeforeRepair)]);
-}
-
-#[test]
-fn a_store_that_was_given_up_may_have_survived_an_earlier_repair() {
-    let survivor = || (&[2, 3, 4][..], vec![alone_on(1, left((2 << 20, 7), "new"))]);
-    let lost = |fence| (fence, vec![right((2, 9), "lost")]);
-
-    let salvaged = choose_after_repair([survivor(), lost(&[][..]), lost(&[])]);
-    assert!(salvaged.warnings.contains(&keys("m", "", Risk::BeforeRepair)));
-
-    // Store 4 can show what it has.
-    let repaired = (&[2, 3][..], vec![alone_on(4, right((1 << 20, 7), "new"))]);
-    let salvaged = choose_after_repair([survivor(), lost(&[]), lost(&[]), repaired]);
-    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=new z=new".into(), vec![]));
-
-    // Or the voters have outlasted it.
-    assert_eq!(choose_after_repair([survivor(), lost(&[4]), lost(&[4])]).warnings, []);
-}
-
-#[test]
-fn the_survivors_of_each_repair_are_read_before_the_stores_that_it_gave_up() {
-    // Store 1 was given up before store 2, and either may have heard of that.
-    for (first, second) in [(&[][..], &[1][..]), (&[1], &[1]), (&[], &[1, 2])] {
-        let voters = candidates([(first, vec![]), (second, vec![]), (&[1, 2], vec![])]).voters;
-        let mut stores = [1, 2, 3];
-        stores.sort_by_key(|it| voters.reading_order(StoreId(*it)));
-        assert_eq!(stores, [3, 2, 1], "{first:?}, {second:?}");
-    }
-}
-
-#[test]
-fn no_directory_tells_what_is_gone_on_the_stores_that_it_has_given_up() {
-    let mut book = Book::new(3);
-    let id = book.split(b"m");
-    book.merge(id);
-
-    let mut all = candidates([(&[2, 3, 4], vec![]), (&[2, 3], vec![]), (&[], vec![])]);
-    all.directories[1].1 = book.directory.clone();
-    assert_eq!(
-        [1, 2, 3, 4].map(|on| all.is_gone(id, StoreId(on), &book.directory)),
-        [true, true, false, true]
-    );
-}
-
-#[test]
-fn a_repaired_cluster_does_not_need_the_stores_that_it_has_given_up() {
-    let own = || vec![unsplit((1 << 20, 7), "new")];
-    assert_eq!(choose_after_repair([(&[4, 5], own()), (&[], own()), (&[], own())]).warnings, []);
-}
-
-#[test]
-fn former_members_prove_nothing_even_if_no_store_knows_of_the_repair() {
-    let joined = (&[][..], vec![alone_on(1, unsplit((1 << 20, 7), "new"))]);
-    let lost = || (&[][..], vec![left((2, 9), "lost"), right((2, 9), "lost")]);
-    let mut candidates = candidates([joined, lost(), lost()]);
-    let first = candidates.newest.get_mut(&RegionId::FIRST).unwrap();
-    let alone = first.committed.with_founders(&[StoreId(1)]);
-    first.committed = Arc::new(Region { next_store: 4, ..alone });
-    first.state.region = Arc::clone(&first.committed);
-
-    assert_eq!(candidates.choose().warnings, [keys("\0", "", Risk::Outdated)]);
-}
-
-#[test]
-fn a_survivor_with_a_log_but_no_data_cannot_rule_out_a_repair() {
-    for (last, is_lost) in [(LogId::ZERO, false), (LogId::new(2, 7), true)] {
-        let survivor = (&[2, 3][..], vec![alone_on(1, left((1 << 20, 7), "new"))]);
-        let lost = || (&[][..], vec![right((2, 9), "lost")]);
-        let mut candidates = candidates([survivor, lost(), lost()]);
-        candidates.logs.insert((RegionId(5), None), [(StoreId(1), last)].into());
-
-        let warnings = candidates.choose().warnings;
-        assert_eq!(warnings.contains(&keys("m", "", Risk::BeforeRepair)), is_lost);
-    }
-}
-
-#[test]
-fn the_log_of_an_abandoned_heir_causes_no_warning() {
-    let repaired = alone_on(1, left((1 << 20, 7), "new"));
-    let repaired = changed(repaired, |batch| ledger::set_offset(batch, 1 << 40));
-    let lost = || {
-        let heirs = vec![replica(5, 4, ["b", "m"], (2, 3), "lost")];
-        let parent = Replica { heirs, ..replica(2, 4, ["\0", "b"], (2, 9), "lost") };
-        (&[][..], vec![parent, right((2, 9), "lost")])
-    };
-    let mut candidates = candidates([(&[2, 3], vec![repaired]), lost(), lost()]);
-    candidates.logs.insert((RegionId(5), None), [(StoreId(2), LogId::new(2, 3))].into());
-
-    assert_eq!(candidates.choose().warnings, []);
-}
-
 const HOME: Ticket = Ticket { region: RegionId(2), index: 4 };
 const OTHER: Ticket = Ticket { region: RegionId(3), index: 5 };
 
@@ -332,14 +188,10 @@ fn locked() -> Replica {
 }
 
 fn locked_for(home: Home, scope: Scope) -> Replica {
-    with_lock(right((2, OTHER.index), "v"), home, scope)
-}
-
-fn with_lock(replica: Replica, home: Home, scope: Scope) -> Replica {
     let share =
         &Request::new(vec![Op::put("n", "written"), Op::put("z", "skipped")]).encode().unwrap();
     let lock = Lock { time: 0, home, version: 3, scope, on_conflict: OnConflict::Fail, share };
-    changed(replica, |batch| {
+    changed(right((2, OTHER.index), "v"), |batch| {
         ledger::add_lock(batch, OTHER.index, &lock, &Claim::of_lock(&lock));
     })
 }
@@ -365,99 +217,6 @@ fn a_lock_is_only_executed_if_a_record_names_it() {
     }
 }
 
-/// Returns a replica that has gone on alone, after this many repairs.
-fn repaired_on(store: u64, repairs: u64, replica: Replica) -> Replica {
-    changed(alone_on(store, replica), |batch| ledger::set_offset(batch, repairs << 40))
-}
-
-#[test]
-fn survivors_that_never_saw_a_merge_have_committed_nothing_after_it() {
-    let doubt = || vec![keys("m", "", Risk::BeforeRepair)];
-    // In the second case, a store is missing. In the third, the survivors have reached that version too.
-    for (fence, version, warnings) in
-        [(&[3][..], 3, vec![]), (&[3, 4], 3, doubt()), (&[3], 4, doubt())]
-    {
-        let repaired = repaired_on(1, 1, replica(2, version, ["\0", "m"], (1 << 20, 7), "new"));
-        let merged = replica(2, 4, ["\0", ""], (2, 9), "lost");
-
-        let salvaged =
-            choose_after_repair([(fence, vec![repaired]), (fence, vec![]), (&[], vec![merged])]);
-        assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=lost z=lost".into(), warnings));
-    }
-}
-
-#[test]
-fn each_key_comes_from_the_last_of_three_histories_that_has_it() {
-    let until = |end, version, term, value| replica(2, version, ["\0", end], (term, 7), value);
-    let salvaged = choose_after_repair([
-        (&[2, 3], vec![repaired_on(1, 2, until("m", 3, 2 << 20, "last"))]),
-        (&[3], vec![repaired_on(2, 1, until("t", 4, 1 << 20, "second"))]),
-        (&[], vec![alone_on(3, until("", 5, 2, "first"))]),
-    ]);
-    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=last n=second z=first".into(), vec![]));
-}
-
-#[test]
-fn a_child_of_the_second_history_beats_the_first_history_and_its_own_heir() {
-    let heirs = vec![alone_on(4, right((1, 1), "heir"))];
-    let parent = repaired_on(2, 1, left((1 << 20, 7), "second"));
-    let salvaged = choose_after_repair([
-        (&[2, 3, 4], vec![repaired_on(1, 2, left((2 << 20, 7), "last"))]),
-        (&[3], vec![Replica { heirs, ..parent }]),
-        (&[], vec![alone_on(3, replica(2, 5, ["\0", ""], (2, 9), "first"))]),
-        (&[], vec![alone_on(4, right((2, 5), "child"))]),
-    ]);
-    assert_eq!(pairs(&salvaged), "a=last n=child z=child");
-}
-
-#[test]
-fn a_lost_merge_does_not_silently_hide_a_store_that_has_joined_between_two_repairs() {
-    let salvaged = choose_after_repair([
-        (&[3, 4], vec![repaired_on(1, 1, left((1 << 20, 7), "new"))]),
-        (&[3, 4], vec![]),
-        (&[], vec![alone_on(3, replica(2, 4, ["\0", ""], (2, 9), "lost"))]),
-        (&[], vec![repaired_on(4, 1, right((1 << 20, 7), "new"))]),
-    ]);
-    assert_eq!(salvaged.warnings, [keys("m", "", Risk::BeforeRepair)], "{}", pairs(&salvaged));
-}
-
-#[test]
-fn a_lock_that_a_repair_has_left_out_follows_the_former_history_of_its_home() {
-    let lost = || (&[][..], vec![committed(OTHER), locked()]);
-    let repaired = |it| repaired_on(1, 1, it);
-    let home = || repaired(left((1 << 20, 3), "new"));
-
-    for (own, expected) in
-        [(vec![home()], "a=new n=written z=v"), (vec![home(), repaired(locked())], "a=new n=v z=v")]
-    {
-        let salvaged = choose_after_repair([(&[2, 3], own), lost(), lost()]);
-        assert_eq!((pairs(&salvaged), salvaged.warnings), (expected.into(), vec![]));
-    }
-}
-
-#[test]
-fn a_verdict_outlasts_two_repairs_of_its_home() {
-    let lost = || (&[][..], vec![committed(OTHER), locked()]);
-    let first = (&[2, 3][..], vec![repaired_on(4, 1, left((1 << 20, 3), "old"))]);
-    let second = (&[2, 3, 4][..], vec![repaired_on(1, 2, left((2 << 20, 3), "new"))]);
-
-    let salvaged = choose_after_repair([second, lost(), lost(), first]);
-    assert_eq!((pairs(&salvaged), salvaged.warnings), ("a=new n=written z=v".into(), vec![]));
-}
-
-#[test]
-fn a_second_repair_undoes_no_merge_for_a_neighbor_that_it_has_left_out() {
-    let merged = changed(replica(2, 4, ["\0", ""], (1 << 20, 9), "merged"), |batch| {
-        ledger::add_record(batch, HOME.index, &[(OTHER, Skips::default())]);
-    });
-    let neighbor = alone_on(4, locked_for(Home::Locked(HOME), Scope::Merge));
-    let first = (&[2, 3][..], vec![alone_on(4, merged), neighbor]);
-    let second = (&[2, 3, 4][..], vec![repaired_on(1, 2, left((2 << 20, 3), "new"))]);
-
-    let salvaged = choose_after_repair([second, (&[], vec![]), (&[], vec![]), first]);
-    assert_eq!(pairs(&salvaged), "a=new n=merged z=merged");
-}
-
 #[test]
 fn half_a_transaction_is_reported() {
     let lock = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
@@ -473,48 +232,6 @@ fn half_a_transaction_is_reported() {
         salvaged.warnings[1..],
         [Warning::Share { home: HOME.region, region: OTHER.region }]
     );
-}
-
-#[test]
-fn a_home_that_has_retired_on_the_lost_stores_may_have_committed_after_a_repair() {
-    let retire = |batch: &mut WriteBatch<'_>| Facts::update(batch, |it| it.is_retired = true);
-    let lost = || (&[][..], vec![changed(left((2, 3), "v"), retire)]);
-    let lock = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
-
-    for (fence, is_unknown) in [(&[2, 3][..], false), (&[2, 3, 4], true)] {
-        let salvaged = choose_after_repair([(fence, vec![alone_on(1, locked())]), lost(), lost()]);
-        assert_eq!(salvaged.warnings.contains(&lock), is_unknown);
-    }
-}
-
-#[test]
-fn a_home_that_the_survivors_have_merged_away_has_aborted_the_locks_that_are_left() {
-    let (mut rig, left, right) = Rig::halves();
-    let home = rig.split("f");
-    let mut directory_without = |region| {
-        let lock = rig.commit_merge(left, region).unwrap();
-        rig.finish(lock, Some(Skips::default()));
-        rig.settle();
-        rig.directory()
-    };
-    let (without_home, without_both) = (directory_without(home), directory_without(right));
-    let home = Home::In { region: home, generation: 0 };
-    let locked = || with_lock(replica(right.0, 3, ["m", ""], (2, 5), "v"), home, Scope::Keys);
-    let repaired = repaired_on(1, 1, replica(right.0, 3, ["m", ""], (1 << 20, 3), "new"));
-
-    for (fence, own, directory, is_aborted) in [
-        (&[2, 3][..], vec![], &without_home, true),
-        (&[2, 3, 4], vec![], &without_home, false),
-        (&[2, 3], vec![], &without_both, false),
-        (&[2, 3], vec![repaired], &without_home, false),
-    ] {
-        let mut all = candidates([(fence, own), (&[], vec![locked()]), (&[], vec![locked()])]);
-        all.voters.find_unseen(&all.newest[&RegionId::FIRST].committed, BTreeSet::new());
-
-        let lost = all.abandoned_by(right).next().unwrap_or(&all.newest[&right]);
-        let (_, outcome) = all.locks(lost, directory).next().unwrap();
-        assert_eq!(matches!(outcome, Outcome::Aborted), is_aborted, "{fence:?}");
-    }
 }
 
 #[test]

@@ -41,7 +41,7 @@ pub struct Candidates {
     logs: BTreeMap<RegionId, BTreeMap<StoreId, LogId>>,
     /// The directory of regions on each store.
     directories: Vec<(StoreId, Directory)>,
-    /// The one in the newest replica of the first region.
+    /// The newest of those. That of another layer would misjudge this one's regions.
     directory: Directory,
     /// The regions that compete in the next layer instead.
     handed_down: BTreeSet<RegionId>,
@@ -76,6 +76,7 @@ impl Candidates {
         self.directories.push((store, directory_in(own)));
 
         replicas.into_iter().for_each(|replica| self.keep_newest(replica));
+        self.directory = directory_in(self.newest.get(&RegionId::FIRST));
 
         // A store that has lost entries proves nothing about what was committed.
         if flaw.is_none() {
@@ -118,13 +119,12 @@ impl Candidates {
         }
     }
 
-    /// Adopts the heirs and the directory of the winners. Call this after the last replica.
-    fn close(&mut self) {
+    /// Adopts the heirs of the winners. Call this after the last replica.
+    fn adopt_heirs(&mut self) {
         let heirs: Vec<Replica> = self.newest.values().flat_map(Replica::all_heirs).collect();
         for heir in heirs {
             self.newest.entry(heir.id()).or_insert(heir);
         }
-        self.directory = directory_in(self.newest.get(&RegionId::FIRST));
     }
 
     /// Returns all replicas, newest first, each with what it may lack.
@@ -174,8 +174,9 @@ impl Candidates {
             })
         };
         let first = &self.newest[&RegionId::FIRST].committed;
+        let is_removed = |store| first.has_left(store) && !self.layer.is_given_up;
         let is_intact = |store| self.intact.contains(&store);
-        let is_witness = |store| is_intact(store) && !has_moved_on(store) && !first.has_left(store);
+        let is_witness = |store| is_intact(store) && !has_moved_on(store) && !is_removed(store);
         let is_aware = |store| is_witness(store) && !self.layer.unaware.contains(&store);
         [region, &replica.committed].iter().find_map(|it| {
             if lacks_quorum(it, is_intact) {

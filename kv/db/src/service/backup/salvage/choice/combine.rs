@@ -1,6 +1,7 @@
 //! Makes one backup from the candidates of all [layers](crate::service::backup::salvage::layers).
 //!
-//! 1. The newest layer provides the keys of each region that [goes on](Candidates::goes_on) in it.
+//! 1. The newest layer provides the keys of each region that [goes on](Candidates::goes_on) in it, or
+//!    that has been repaired since the next layer had it.
 //! 2. Its other replicas compete in the next layer, which fills the gaps in the same way.
 //! 3. The last layer uses all that it has. Without a repair, that is the only one.
 //!
@@ -33,7 +34,7 @@ struct Pick<'a> {
 pub(in crate::service::backup::salvage) fn combine(mut layers: Vec<Candidates>) -> Salvaged {
     let mut rest = &mut layers[..];
     while let [layer, older @ ..] = rest {
-        layer.close();
+        layer.adopt_heirs();
         layer.hand_down(older);
         rest = older;
     }
@@ -76,10 +77,11 @@ fn pick<'a>(layers: &'a [Candidates], gaps: &mut Gaps) -> (Vec<Pick<'a>>, Homes<
             homes.entry(home.id()).or_default().push(home);
         }
 
-        let (newer, is_last) = (&layers[..at], at + 1 == layers.len());
+        let (newer, next) = (&layers[..at], layers.get(at + 1));
         for (replica, mut loss) in layer.ranked() {
             let is_kept = loss != Some(Risk::Outdated) && layer.kept(replica.id()).is_some();
-            let ranges = if is_kept || is_last { gaps.fill(&replica.range()) } else { Vec::new() };
+            let is_used = is_kept || next.is_none_or(|next| next.predates(replica));
+            let ranges = if is_used { gaps.fill(&replica.range()) } else { Vec::new() };
             if ranges.is_empty() {
                 continue;
             }
@@ -110,7 +112,9 @@ impl Candidates {
         }
 
         let ranked = self.ranked().into_iter();
-        let going_on = ranked.filter(|(replica, loss)| self.goes_on(replica, *loss, older));
+        let going_on = ranked.filter(|(replica, loss)| {
+            older[0].predates(replica) || self.goes_on(replica, *loss, older)
+        });
         let going_on: BTreeSet<RegionId> = going_on.map(|(replica, _)| replica.id()).collect();
         let stranded = self.newest.values().filter(|replica| {
             let waits = self.open_merges(replica).any(|home| !going_on.contains(&home));
@@ -136,6 +140,13 @@ impl Candidates {
         }
     }
 
+    /// Returns whether a replica's region has been repaired since this layer had it. Then nothing here
+    /// is newer, even if the replica lags, or has lost its majority again.
+    fn predates(&self, replica: &Replica) -> bool {
+        let own = self.newest.get(&replica.id());
+        own.is_some_and(|own| ledger::offset(&own.data) < ledger::offset(&replica.data))
+    }
+
     /// Returns whether a replica is up to date, and doesn't depend on the stores of older layers.
     fn goes_on(&self, replica: &Replica, loss: Option<Risk>, older: &[Candidates]) -> bool {
         let region = &replica.state.region;
@@ -147,12 +158,6 @@ impl Candidates {
         });
         if loss == Some(Risk::Outdated) || loss.is_some() && is_lagging {
             return false;
-        }
-
-        // Even if a second repair has left it out, it is newer than a layer from before the first.
-        let rival = older[0].newest.get(&region.id);
-        if rival.is_some_and(|it| ledger::offset(&it.data) < ledger::offset(&replica.data)) {
-            return true;
         }
 
         // A store of a newer layer only votes here if it has handed its log down.

@@ -124,6 +124,29 @@ fn a_repaired_region_stays_newer_if_a_second_repair_has_left_it_out() {
 }
 
 #[test]
+fn a_repaired_replica_that_lags_only_gives_way_to_its_own_layer() {
+    let lagging = (&[3][..], vec![alone_on(1, unsplit(ONCE, "old"))]);
+    let lost =
+        vec![replica(2, 4, ["\0", "0"], (2, 9), ""), replica(4, 4, ["0", ""], (2, 9), "lost")];
+    let salvaged = after_repair([lagging, (&[3], vec![right((2, 5), "new")]), (&[], lost)]);
+    assert_eq!(pairs(&salvaged), "a=old n=new z=new");
+}
+
+#[test]
+fn former_members_only_prove_something_in_a_layer_of_their_own() {
+    for (fence, risk) in [(&[][..], Risk::Outdated), (&[2, 3], Risk::BeforeRepair)] {
+        let mut all = candidates([(fence, vec![]), lost(), lost()]);
+        let first = all[0].newest.get_mut(&RegionId::FIRST).unwrap();
+        let alone = first.committed.with_founders(&[StoreId(1)]);
+        first.committed = Arc::new(Region { next_store: 4, ..alone });
+        first.state.applied.index += 1;
+
+        let warnings = combine(all).warnings;
+        assert!(matches!(warnings[0], Warning::Keys(_, it) if it == risk), "{warnings:?}");
+    }
+}
+
+#[test]
 fn a_lock_follows_the_home_that_the_backup_uses_or_is_named() {
     let named = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
     let home = || alone_on(1, left(ONCE, "new"));

@@ -89,6 +89,7 @@ impl Candidates {
     }
 
     /// Needs at least one survivor.
+    #[must_use]
     pub fn choose(self) -> Salvaged {
         combine::combine(vec![self])
     }

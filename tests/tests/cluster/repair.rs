@@ -144,7 +144,7 @@ fn a_repair_that_would_delete_the_last_copy_changes_nothing() {
 
     let findings = step(&mut cluster, newcomer, &[2, 3], true).findings;
     assert_eq!((findings.progress, findings.regions[0].1), (Progress::Needless, Fate::Outdated));
-    assert_eq!(cluster.sim_mut().unwrap().peek(S1, Cf::Default, b"key").unwrap(), "old");
+    assert_eq!(cluster.peek(S1, Cf::Default, b"key").unwrap(), "old");
 
     // No store was fenced.
     cluster.start_server(StoreId(2));

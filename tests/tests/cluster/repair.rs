@@ -3,11 +3,13 @@
 use harness::cluster::Cluster;
 use harness::sim::ms;
 use kv_db::internal::salvage::sources::{Source, collect};
+use kv_db::internal::salvage::warning::Warning;
 use kv_db::internal::{Appraisal, Fate, Progress, repair_step};
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, Op};
+use raftstore::disk::SimDisk;
 use raftstore::identity::StoreFile;
-use raftstore::{RegionId, StoreId};
+use raftstore::{RegionId, StoreChange, StoreId};
 
 use crate::outages::ask;
 
@@ -190,12 +192,38 @@ fn recover_prefers_the_repaired_cluster_although_both_sides_have_used_the_same_i
     cluster.must_put("x", "repaired");
     let survivor = cluster.sim_mut().unwrap().world().host(S1).disk.fork();
 
-    let disks = given_up.into_iter().chain([survivor]).map(|disk| disk.mount());
-    let sources =
-        disks.map(|disk| Source { record: StoreFile::read(&*disk).unwrap().unwrap(), disk });
-    let salvaged = collect(&Vec::from_iter(sources), |_, _| {}).unwrap();
+    let (backup, warnings) = recover(given_up.into_iter().chain([survivor]));
+    assert!(backup.contains("repaired"));
+    assert_eq!(warnings, []);
+}
+
+#[test]
+fn recover_prefers_the_repaired_cluster_to_a_store_that_it_has_never_met() {
+    let mut cluster = start(3);
+    cluster.stop_server(S1);
+    let stranger = cluster.must_join(None);
+    cluster.change_stores(&StoreChange::Replicas(4));
+    cluster.run_for(ms(1000));
+    cluster.must_split("m");
+    lose(&mut cluster, &[2, 3, 4]);
+
+    cluster.start_server(S1);
+    repair(&mut cluster, S1, &[2, 3]);
+    let write = |it: &KvService, done| it.execute([(Op::put("key", "repaired").into(), done)]);
+    assert!(ask(&mut cluster, S1, write).0.is_ok());
+    let disks = [S1, stranger].map(|id| cluster.sim_mut().unwrap().world().host(id).disk.fork());
+    assert!(recover(disks).0.contains("repaired"));
+}
+
+fn recover(disks: impl IntoIterator<Item = SimDisk>) -> (String, Vec<Warning>) {
+    let disks = disks.into_iter().map(|disk| disk.mount());
+    let sources = disks.map(|disk| Source {
+        record: StoreFile::read(&*disk).ok().flatten().expect("a store"),
+        disk,
+    });
+    let salvaged = collect(&Vec::from_iter(sources), |_, _| {}).expect("one cluster");
+
     let mut backup = Vec::new();
-    salvaged.write(|bytes| std::io::Write::write_all(&mut backup, bytes)).unwrap();
-    assert!(String::from_utf8_lossy(&backup).contains("repaired"));
-    assert_eq!(salvaged.warnings, []);
+    salvaged.write(|bytes| std::io::Write::write_all(&mut backup, bytes)).expect("in memory");
+    (String::from_utf8_lossy(&backup).into_owned(), salvaged.warnings)
 }

@@ -95,9 +95,23 @@ pub fn collect(
 }
 
 fn empty_layers(sources: &[Source], members: &[usize]) -> Result<Vec<Candidates>, Unusable> {
+    let records = || members.iter().map(|at| &sources[*at].record);
     let mut fences = Fences::new();
-    for record in members.iter().map(|at| &sources[*at].record) {
+    for record in records() {
         fences.entry(record.store).or_default().extend(given_up(record));
+    }
+
+    // A store that the survivors of a repair have never met was left behind with the lost ones.
+    for (store, own) in fences.clone() {
+        let knows_more = |it: &&StoreFile| {
+            !own.contains(&it.store)
+                && given_up(it).iter().any(|id| *id != it.store && !own.contains(id))
+        };
+        if records().filter(knows_more).all(|it| !it.peers.contains_key(&store)) {
+            for survivor in records().filter(knows_more) {
+                fences.entry(survivor.store).or_default().insert(store);
+            }
+        }
     }
 
     let layers = layers::sort(&fences).map_err(|rivals| {

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use raft::LogId;
 use raftstore::store::internal::has_majority;
-use raftstore::{RegionId, StoreId};
+use raftstore::{Region, RegionId, StoreId};
 
 use super::gaps::Gaps;
 use super::locks::{Homes, lost_shares};
@@ -74,7 +74,7 @@ fn pick<'a>(layers: &'a [Candidates], gaps: &mut Gaps) -> (Vec<Pick<'a>>, Homes<
     for (at, layer) in layers.iter().enumerate() {
         let kept = layer.newest.keys().filter_map(|id| layer.kept(*id));
         for home in kept.filter(|it| !gaps.overlapping(&it.range()).is_empty()) {
-            homes.entry(home.id()).or_default().push(home);
+            homes.entry(home.id()).or_insert(home);
         }
 
         let (newer, next) = (&layers[..at], layers.get(at + 1));
@@ -116,8 +116,16 @@ impl Candidates {
             older[0].predates(replica) || self.goes_on(replica, *loss, older)
         });
         let going_on: BTreeSet<RegionId> = going_on.map(|(replica, _)| replica.id()).collect();
+
+        // A neighbor whose stores are merely missing from the list doesn't wait for an older layer.
+        let is_stuck = |home| {
+            let row = self.directory.row(home).filter(|_| !self.newest.contains_key(&home));
+            let has_lost_voter =
+                |region: &Region| region.voters().any(|it| self.layer.fenced.contains(&it));
+            !going_on.contains(&home) && row.is_none_or(|row| has_lost_voter(&row.region))
+        };
         let stranded = self.newest.values().filter(|replica| {
-            let waits = self.open_merges(replica).any(|home| !going_on.contains(&home));
+            let waits = self.open_merges(replica).any(is_stuck);
             waits || !going_on.contains(&replica.id())
         });
         self.handed_down = stranded.map(Replica::id).collect();
@@ -141,7 +149,7 @@ impl Candidates {
     }
 
     /// Returns whether a replica's region has been repaired since this layer had it. Then nothing here
-    /// is newer, even if the replica lags, or has lost its majority again.
+    /// is newer, even if the replica lags, or has lost its majority again. Each repair raises the offset.
     fn predates(&self, replica: &Replica) -> bool {
         let own = self.newest.get(&replica.id());
         own.is_some_and(|own| ledger::offset(&own.data) < ledger::offset(&replica.data))
@@ -191,7 +199,7 @@ fn is_complete(layers: &[Candidates], first: &Replica) -> bool {
     let mut known: BTreeSet<StoreId> = first.peers.iter().map(|peer| peer.store).collect();
     known.extend(layers.iter().flat_map(|it| &it.layer.fenced));
 
-    // A store that no repair has known of is in the newest layer, but may have an older history.
+    // A store that only met the survivors after a repair is in their layer, but has an older history.
     let has_stranger = intact.difference(&known).any(|store| !first.has_left(*store));
 
     // A log may lack its data: the checkpoint before a damaged one lacks the regions split off since.

@@ -14,8 +14,8 @@ use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::engine::{MemEngine, RegionData, RegionState};
 use crate::machine::execute;
 
-/// The newest replica of each region in each layer, unless newer layers have taken all its keys.
-pub(super) type Homes<'a> = BTreeMap<RegionId, Vec<&'a Replica>>;
+/// The replica of each region that the backup uses: that of the newest layer which has keys left for it.
+pub(super) type Homes<'a> = BTreeMap<RegionId, &'a Replica>;
 
 impl Candidates {
     /// Returns a replica's data after the transactions that have committed. Those that may have
@@ -33,8 +33,7 @@ impl Candidates {
 
         for (ticket, home, saved) in locks(replica) {
             let lock = saved.lock();
-            let mut used = homes.get(&home).into_iter().flatten();
-            match used.find_map(|home| ledger::verdict(&home.data, ticket)) {
+            match homes.get(&home).and_then(|home| ledger::verdict(&home.data, ticket)) {
                 Some(skips) => engine.write(region.id, *applied, |to| {
                     execute::locked_writes(&lock, &skips, region, to);
                 }),

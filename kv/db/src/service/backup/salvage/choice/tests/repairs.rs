@@ -1,6 +1,7 @@
 //! The choice between the histories that repairs leave behind.
 
 use super::*;
+use crate::directory::{Header, Row, Standing};
 
 /// The last entry of a region after one repair, and after two.
 const ONCE: (u64, u64) = (1 << 20, 7);
@@ -86,10 +87,15 @@ fn a_merge_that_the_survivors_have_replaced_hides_nothing() {
 }
 
 #[test]
-fn a_region_that_waits_for_a_merge_gives_way_to_its_lost_neighbor() {
-    let waiting = alone_on(1, locked_for(Home::Locked(HOME), Scope::Merge));
-    let salvaged = after_repair([(&[2], vec![waiting]), (&[], vec![merged((2, 9), "lost")])]);
-    assert_eq!(pairs(&salvaged), "a=lost n=lost z=lost");
+fn a_region_that_waits_for_a_merge_only_gives_way_to_a_lost_neighbor() {
+    for (neighbor_on, expected) in [(2, "a=lost n=lost z=lost"), (4, "a=lost n=v z=v")] {
+        let waiting = alone_on(1, locked_for(Home::Locked(HOME), Scope::Merge));
+        let mut all = candidates([(&[2], vec![waiting]), (&[], vec![merged((2, 9), "lost")])]);
+        let neighbor = Region::clone(&alone_on(neighbor_on, left(ONCE, "")).committed);
+        let row = Row::new(neighbor, Standing::Live, RegionId::FIRST);
+        all[0].directory = Directory::of(Header::default(), [row]);
+        assert_eq!(pairs(&combine(all)), expected);
+    }
 }
 
 #[test]
@@ -150,11 +156,13 @@ fn former_members_only_prove_something_in_a_layer_of_their_own() {
 fn a_lock_follows_the_home_that_the_backup_uses_or_is_named() {
     let named = Warning::Lock(OTHER.region, vec![b"n".to_vec(), b"z".to_vec()]);
     let home = || alone_on(1, left(ONCE, "new"));
+    let shrunk = alone_on(1, replica(2, 4, ["\0", "f"], ONCE, "new"));
     let retired = changed(left((2, 3), "v"), |to| Facts::update(to, |it| it.is_retired = true));
     for (own, lost_home, expected, is_named) in [
         (vec![alone_on(1, locked())], committed(OTHER), "a=v n=written z=v", false),
         (vec![alone_on(1, locked())], retired, "a=v n=v z=v", true),
         (vec![alone_on(1, locked()), home()], committed(OTHER), "a=new n=v z=v", false),
+        (vec![alone_on(1, locked()), shrunk], committed(OTHER), "a=new n=v z=v", false),
         (vec![home()], committed(OTHER), "a=new n=v z=v", true),
     ] {
         let lost = || (&[][..], vec![lost_home.clone(), locked()]);

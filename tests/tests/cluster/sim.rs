@@ -78,6 +78,13 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
     }
 }
 
+/// In this seed, a leader commits alone after the second voter has already applied its own promotion.
+#[test]
+fn recover_warns_if_half_of_the_voters_are_missing_during_a_change() {
+    let seed = 1_101_203_741_887;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 /// In these seeds, a survivor of the first of two repairs is listed among the stores that it has
 /// outlasted, or has never heard of one of their regions or merges.
 #[test]

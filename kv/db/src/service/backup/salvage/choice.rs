@@ -15,6 +15,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{LogId, NodeId};
+use raftstore::store::internal::has_majority;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
 use self::gaps::Gaps;
@@ -180,7 +181,10 @@ impl Candidates {
         let is_witness = |store| is_intact(store) && !has_moved_on(store) && !is_removed(store);
         let is_aware = |store| is_witness(store) && !self.layer.unaware.contains(&store);
         [region, &replica.committed].iter().find_map(|it| {
-            if lacks_quorum(it, is_intact) {
+            // A leader counts the old majorities until it applies a change. Half of the voters can miss one.
+            let votes = |id| it.peer(id).is_some_and(|peer| is_intact(peer.store));
+            if lacks_quorum(it, is_intact) || replica.is_changing && !has_majority(&it.conf, votes)
+            {
                 Some(Risk::Possible)
             } else if lacks_quorum(it, is_witness) {
                 Some(Risk::Outdated)

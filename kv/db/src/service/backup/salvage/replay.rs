@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft::{Entry, Index, LogId};
-use raftstore::command::Content;
+use raftstore::command::{Command, Content};
 use raftstore::disk::Disk;
 use raftstore::identity::{Phase, StoreFile};
 use raftstore::internal::{OUTDATED_FILE, log_before_damage, log_end};
@@ -86,6 +86,8 @@ pub(super) struct Replica {
     /// The first entry of each term in the log.
     pub(super) terms: Vec<LogId>,
     pub(super) heirs: Vec<Replica>,
+    /// Its last command was proposed before the leader had applied the last change of members.
+    pub(super) is_changing: bool,
 }
 
 impl Replica {
@@ -231,7 +233,17 @@ impl Replay<'_> {
         let (state, data) = self.current(id);
         let terms = self.log.recovered.groups.get(&id).map_or(Vec::new(), |log| log.terms.clone());
         let committed = Arc::clone(committed);
-        Ok(Replica { store: self.store, state, data, committed, commit, terms, heirs })
+        let is_changing =
+            self.last_conf_ver(&state).is_some_and(|it| it < state.region.epoch.conf_ver);
+        Ok(Replica { store: self.store, state, data, committed, commit, terms, heirs, is_changing })
+    }
+
+    /// Returns the `conf_ver` under which the last entry was proposed, if that is a command in the log.
+    fn last_conf_ver(&self, RegionState { region, applied, .. }: &RegionState) -> Option<u64> {
+        let log = self.log.recovered.groups.get(&region.id)?;
+        let last = Some(applied.index).filter(|it| log.compacted.index < *it && *it <= log.last)?;
+        let entries = self.log.reader.entries(region.id, last..last + 1, READ_BYTES).ok()?;
+        Some(Command::decode(&entries.iter().next()?.entry.data).ok()?.epoch.conf_ver)
     }
 
     fn current(&self, id: RegionId) -> (RegionState, RegionData) {

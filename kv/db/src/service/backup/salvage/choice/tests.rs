@@ -40,6 +40,7 @@ fn replica(
         data: RegionData::default(),
         committed: region.clone(),
         heirs: Vec::new(),
+        is_changing: false,
     };
 
     changed(empty, |batch| {

@@ -105,6 +105,15 @@ fn a_repair_copes_with_survivors_that_lag() {
     }
 }
 
+/// In these seeds, the tail of region 1 removes a region that was merged into one without a survivor.
+#[test]
+#[ignore = "long"]
+fn a_repair_commits_no_tail_that_may_delete_a_last_copy() {
+    for seed in [1_101_203_743_866, 1_101_203_743_970] {
+        chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    }
+}
+
 /// In these seeds, a restart could make a survivor forget a change of voters, or the report of a split.
 #[test]
 #[ignore = "long"]

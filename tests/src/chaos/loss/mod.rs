@@ -94,6 +94,8 @@ struct LossRun<'a> {
     has_lag: bool,
     /// The lists that `recover` would have saved from the survivors instead of the repair.
     saved: BTreeMap<Bytes, Vec<usize>>,
+    /// The excused requests whose keys have all been served after a repair, which may have halved them.
+    halved: BTreeSet<usize>,
     /// Earlier copies of the directories.
     copies: Vec<offline::Image>,
 }
@@ -126,6 +128,7 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         restarted: BTreeSet::new(),
         has_lag: false,
         saved: BTreeMap::new(),
+        halved: BTreeSet::new(),
         copies: Vec::new(),
     };
 
@@ -231,27 +234,31 @@ impl LossRun<'_> {
         Ok(())
     }
 
-    fn statuses(&mut self) -> Vec<RegionStatus> {
+    fn statuses(&mut self) -> Vec<(StoreId, RegionStatus)> {
         let world = self.sim().world();
-        let processes = world.stores_ever().flat_map(|store| &world.host(store).process);
-        processes.flat_map(|it| it.store.statuses()).collect()
+        let on = |store| world.host(store).process.iter().flat_map(|it| it.store.statuses());
+        world.stores_ever().flat_map(|store| on(store).map(move |it| (store, it))).collect()
     }
 
     fn replicas_differ(&mut self) -> bool {
         let mut seen = BTreeMap::new();
-        self.statuses().iter().any(|it| {
+        self.statuses().iter().any(|(_, it)| {
             let state = (it.region.epoch, (it.region.id == RegionId::FIRST).then_some(it.applied));
             *seen.entry(it.region.id).or_insert(state) != state
         })
     }
 
     /// Returns what `recover` saves of the survivors' replicas. It also finds dropped replicas in old
-    /// checkpoints, but those vanish with or without a repair.
-    fn saved_from_survivors(&mut self) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+    /// checkpoints, but those vanish with or without a repair. A store that is `replaying` may hold them again.
+    fn saved_from_survivors(
+        &mut self,
+        replaying: &BTreeSet<StoreId>,
+    ) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
         let mut stores = self.run.cluster.stores();
         stores.retain(|it| !self.run.lost.contains(it));
         let mut saved = self.saved_from(&stores)?;
 
+        stores.retain(|it| !replaying.contains(it));
         let (world, mut replicas) = (self.sim().world(), Vec::new());
         for machine in stores.iter().filter_map(|store| world.machine(*store)) {
             let ids = machine.recovered().into_iter().map(|it| it.region.id);
@@ -439,7 +446,7 @@ impl LossRun<'_> {
         let survivors = self.survivors();
         if survivors.len() > 1 && self.rng.u8(..3) == 0 {
             self.destroy(survivors[0]);
-            self.saved = self.saved_from_survivors()?;
+            self.saved = self.saved_from_survivors(&self.restarted.clone())?;
             return Ok(());
         }
         self.stop(survivors[0]);
@@ -471,27 +478,28 @@ impl LossRun<'_> {
         self.judge_refusals(findings)?;
 
         let mut lists = BTreeMap::new();
+        let is_unrepaired =
+            findings.regions.iter().any(|(it, fate)| it.id == RegionId::FIRST && fate.is_refusal());
         for key in self.keys.clone() {
-            let (store, (callback, answer)) = (self.survivors()[0], KvCallback::pair());
+            // Without the first region, a store with an outdated directory can't find a key.
+            let leads = |it: &RegionStatus| it.role == RoleKind::Leader && it.region.contains(&key);
+            let leader = self.statuses().into_iter().find(|(_, it)| is_unrepaired && leads(it));
+            let store = leader.as_ref().map_or(self.survivors()[0], |it| it.0);
+
+            let (callback, answer) = KvCallback::pair();
             self.sim().route(store, RegionId::FIRST, Op::get(key.clone()).into(), callback);
             while answer.is_empty() {
                 self.pass(STEP)?;
             }
 
-            // A region that is refused keeps its locks in others. An outdated directory may lack regions.
-            let has_leader = self
-                .statuses()
-                .iter()
-                .any(|it| it.role == RoleKind::Leader && it.region.contains(&key));
-            let is_stuck = findings.regions.iter().any(|(region, fate)| {
-                !is_whole && region.contains(&key)
-                    || region.id == RegionId::FIRST && fate.is_refusal() && !has_leader
-            });
+            // A region that is refused keeps its locks in others.
+            let is_stuck =
+                findings.regions.iter().any(|(region, _)| !is_whole && region.contains(&key));
             match answer.try_iter().flatten().flat_map(|it| it.results).next() {
                 Some(OpResult::Value(list)) => {
                     _ = lists.insert(key, numbers(&list.unwrap_or_default()));
                 }
-                _ if is_stuck => {}
+                _ if is_stuck || is_unrepaired && leader.is_none() => {}
                 _ => {
                     return Err(format!(
                         "a key isn't served after the repair: {key:?}, {findings:?}"
@@ -563,7 +571,7 @@ impl LossRun<'_> {
         }
 
         self.count("loss with a refusal", 1);
-        let after = self.saved_from_survivors()?;
+        let after = self.saved_from_survivors(&BTreeSet::new())?;
         let is_owed =
             |it: &&usize| self.calls[**it].succeeded_at().is_some() && !self.calls[**it].is_excused;
         for (key, list) in after {

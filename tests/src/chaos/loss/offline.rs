@@ -189,32 +189,22 @@ impl LossRun<'_> {
         key: &[u8],
         counts: impl Fn(StoreId) -> bool,
     ) -> Option<Vec<usize>> {
-        let sim = &*self.sim();
-        let replicas = sim.world().stores_ever().flat_map(|store| {
-            let statuses =
-                sim.world().host(store).process.iter().flat_map(|it| it.store.statuses());
-            statuses
-                .filter(|it| it.applied > 0 && it.region.contains(key))
-                .map(move |it| (store, it))
-        });
+        let replicas =
+            self.statuses().into_iter().filter(|(_, it)| it.applied > 0 && it.region.contains(key));
         let (store, newest) =
             replicas.max_by_key(|(_, it)| (it.region.epoch.version, it.applied))?;
 
-        let region = &newest.region;
+        let (sim, region) = (&*self.sim(), &newest.region);
         let is_voting = |store| counts(store) && sim.status(store, region.id).is_some();
         has_majority(&region.conf, |id| region.peer(id).is_some_and(|peer| is_voting(peer.store)))
             .then(|| numbers(&sim.peek(store, Cf::Default, key).unwrap_or_default()))
     }
 
-    fn check_transactions(&mut self, lists: &Lists) -> Result<(), String> {
-        let mut served = self.keys.clone();
-        served.retain(|key| self.applied_by_quorum(key, |_| true).is_some());
-
+    fn check_transactions(&self, lists: &Lists) -> Result<(), String> {
         for (number, call) in self.calls.iter().enumerate() {
             let saved = call.keys.iter().filter(|key| lists[*key].contains(&number)).count();
             // If the repaired cluster serves half a transaction, then so must its backup.
-            let may_be_half = call.is_excused && call.keys.iter().all(|key| served.contains(key));
-            if 0 < saved && saved < call.keys.len() && !may_be_half {
+            if 0 < saved && saved < call.keys.len() && !self.halved.contains(&number) {
                 return Err(format!("recover halves a transaction in silence: {number}"));
             }
         }

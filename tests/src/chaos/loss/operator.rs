@@ -33,12 +33,19 @@ impl LossRun<'_> {
         self.listed = Some(findings.regions.into_iter().map(|(region, _)| region).collect());
         self.promised = prices.keys().copied().filter(|id| prices[id].is_lossless).collect();
 
-        self.saved = self.saved_from_survivors()?;
+        self.saved = self.saved_from_survivors(&BTreeSet::new())?;
 
         // The preview asks for the stores that no survivor knows.
         operator.named.extend(&self.run.lost);
         (operator.accepts_loss, operator.faults) = (true, self.rng.u8(..3));
-        Ok(self.repeat(&mut operator)?.findings)
+        let findings = self.repeat(&mut operator)?.findings;
+
+        let refused = || findings.regions.iter().filter(|(_, fate)| fate.is_refusal());
+        for (number, call) in self.calls.iter().enumerate().filter(|(_, it)| it.is_excused) {
+            let is_served = !call.keys.iter().any(|key| refused().any(|it| it.0.contains(key)));
+            self.halved.extend(is_served.then_some(number));
+        }
+        Ok(findings)
     }
 
     fn draw_operator(&mut self) -> Operator {

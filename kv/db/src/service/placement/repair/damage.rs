@@ -125,23 +125,34 @@ impl<'a> Damage<'a> {
             return self.dependence(RegionId::FIRST);
         }
 
-        // A tail can only help where something is outdated. The rehearsal after its commit then decides.
-        let is_ahead = |copy: &Replica| {
+        let keeper = self.keeper(RegionId::FIRST);
+        let tails = || self.commits().map(|(id, _)| id).filter(|id| *id != RegionId::FIRST);
+
+        // A missing report only comes once the first region goes on, and that tail may do harm then.
+        if keeper.is_none() && tails().any(|id| !self.has_all_reports(id)) {
+            return Some(Fate::Outdated);
+        }
+
+        // A tail can bring an outdated region up to date. The rehearsal after its commit then decides.
+        let may_improve =
+            tails().any(|id| !plan.continued.contains(&id) && self.has_all_reports(id));
+        let is_safe = if keeper.is_some() { self.may_commit_first(plan) } else { plan.is_harmless };
+        Some(if is_safe || may_improve {
+            Fate::Continues(keeper.unwrap_or(chosen))
+        } else {
+            Fate::Outdated
+        })
+    }
+
+    /// Nothing shows what the first region's tail has. It may remove any merged row, and it may prevent
+    /// the harm that comes from an outdated directory.
+    fn may_commit_first(&self, plan: &Plan) -> bool {
+        let is_outdated = self.copies.iter().any(|copy| {
             let Region { id, epoch, .. } = &*copy.report.region;
             self.directory.row(*id).is_some_and(|row| row.region.epoch.version < epoch.version)
-        };
-        let may_improve = self.commits().any(|(id, _)| match id {
-            RegionId::FIRST => self.copies.iter().any(is_ahead),
-            _ => !plan.continued.contains(&id),
         });
-
-        // A missing report only comes once the first region goes on, and the tail may do harm then.
-        let keeper = self.keeper(RegionId::FIRST);
-        let is_waiting =
-            keeper.is_none() && self.commits().any(|(id, _)| !self.has_all_reports(id));
-
-        let goes_on = !is_waiting && (plan.is_harmless || may_improve);
-        Some(if goes_on { Fate::Continues(keeper.unwrap_or(chosen)) } else { Fate::Outdated })
+        let mut merged = self.directory.rows().filter(|row| row.standing == Standing::Merged);
+        merged.all(|row| plan.removed.contains(&row.region.id)) && (plan.is_harmless || is_outdated)
     }
 
     /// Returns whether a copy's region has a majority, or gets one when all survivors open their replicas.

@@ -306,13 +306,14 @@ impl Repairs {
         survivors: &BTreeSet<StoreId>,
     ) -> BTreeSet<RegionId> {
         // A survivor that has yet to report may help to elect a leader without the tail.
-        let is_due = |id| damage.has_all_reports(id) && self.is_stuck(id);
-        let mut commits = Vec::from_iter(damage.commits().filter(|(id, _)| is_due(*id)));
+        let mut commits =
+            Vec::from_iter(damage.commits().filter(|(id, _)| damage.has_all_reports(*id)));
         // The directory comes last, since its entries make stores delete replicas.
         if commits.len() > 1 {
             commits.retain(|(id, _)| *id != RegionId::FIRST);
         }
 
+        commits.retain(|(id, _)| self.is_stuck(*id));
         for to in survivors.iter().filter(|_| !commits.is_empty()) {
             let question = Question { commits: commits.clone(), ..Question::new(*to) };
             self.ask(&question, KvCallback::new(drop));

@@ -249,16 +249,12 @@ impl LossRun<'_> {
     }
 
     /// Returns what `recover` saves of the survivors' replicas. It also finds dropped replicas in old
-    /// checkpoints, but those vanish with or without a repair. A store that is `replaying` may hold them again.
-    fn saved_from_survivors(
-        &mut self,
-        replaying: &BTreeSet<StoreId>,
-    ) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
+    /// checkpoints, but those vanish with or without a repair.
+    fn saved_from_survivors(&mut self) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
         let mut stores = self.run.cluster.stores();
         stores.retain(|it| !self.run.lost.contains(it));
         let mut saved = self.saved_from(&stores)?;
 
-        stores.retain(|it| !replaying.contains(it));
         let (world, mut replicas) = (self.sim().world(), Vec::new());
         for machine in stores.iter().filter_map(|store| world.machine(*store)) {
             let ids = machine.recovered().into_iter().map(|it| it.region.id);
@@ -446,7 +442,7 @@ impl LossRun<'_> {
         let survivors = self.survivors();
         if survivors.len() > 1 && self.rng.u8(..3) == 0 {
             self.destroy(survivors[0]);
-            self.saved = self.saved_from_survivors(&self.restarted.clone())?;
+            self.saved.clear();
             return Ok(());
         }
         self.stop(survivors[0]);
@@ -571,13 +567,11 @@ impl LossRun<'_> {
         }
 
         self.count("loss with a refusal", 1);
-        let after = self.saved_from_survivors(&BTreeSet::new())?;
+        let after = self.saved_from_survivors()?;
         let is_owed =
             |it: &&usize| self.calls[**it].succeeded_at().is_some() && !self.calls[**it].is_excused;
-        for (key, list) in after {
-            if let Some(lost) =
-                self.saved[&key].iter().filter(is_owed).find(|it| !list.contains(it))
-            {
+        for (key, list) in &self.saved {
+            if let Some(lost) = list.iter().filter(is_owed).find(|it| !after[key].contains(it)) {
                 return Err(format!(
                     "recover saves less after a refusal: {lost} in {key:?}, {findings:?}"
                 ));

@@ -33,7 +33,7 @@ impl LossRun<'_> {
         self.listed = Some(findings.regions.into_iter().map(|(region, _)| region).collect());
         self.promised = prices.keys().copied().filter(|id| prices[id].is_lossless).collect();
 
-        self.saved = self.saved_from_survivors(&BTreeSet::new())?;
+        self.saved = self.saved_from_survivors()?;
 
         // The preview asks for the stores that no survivor knows.
         operator.named.extend(&self.run.lost);
@@ -110,6 +110,12 @@ impl LossRun<'_> {
         while steps < 15 || answer.is_empty() {
             steps += 1;
             self.step(6)?;
+            // Just after a further loss, stores still drop replicas as they were told before it.
+            let is_calm = self.calm_from.is_some_and(|at| at < self.run.cluster.now() + GRACE / 2);
+            if operator.accepts_loss && self.saved.is_empty() && is_calm {
+                self.saved = self.saved_from_survivors()?;
+            }
+
             if operator.faults > 0 && self.rng.u16(..500) == 0 {
                 operator.faults -= 1;
                 self.interrupt()?;

@@ -153,6 +153,14 @@ fn a_new_store_waits_for_a_leader_that_sends_it_no_beats() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In this seed, a snapshot that a full disk has delayed arrives just before the reports are judged.
+#[test]
+#[ignore = "long"]
+fn a_report_may_predate_a_late_snapshot() {
+    let seed = 5_525_222_855;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
     let mut missing = kinds.to_vec();
     for seed in seeds.take(100) {

@@ -68,13 +68,6 @@ impl View<'_> {
         self.truth.is_healthy(self.store) && self.truth.is_healthy_region(self.truth.first())
     }
 
-    /// A healthy store can still lag, since a leader waits longer after each failed snapshot.
-    fn awaits_snapshot(&self, store: StoreId, region: RegionId) -> bool {
-        let leader = self.truth.leader(region).and_then(|it| self.sim.status(it, region));
-        let both = self.sim.status(store, region).zip(leader);
-        both.is_some_and(|(member, leader)| member.last < leader.compacted)
-    }
-
     fn judge_touch(&self, is_in_touch: bool) -> Result<(), String> {
         let named = self.sim.status(self.store, RegionId::FIRST).and_then(|status| status.leader);
         let leader = self.leader(RegionId::FIRST);
@@ -144,7 +137,7 @@ impl View<'_> {
             true => {
                 self.truth.is_healthy(*store)
                     && real.voters().any(|voter| voter == *store)
-                    && !self.awaits_snapshot(*store, real.id)
+                    && !self.truth.may_lag(*store, real.id)
             }
             false => !self.truth.is_connected(*store) && info.region.has_member_on(*store),
         };
@@ -161,7 +154,7 @@ impl View<'_> {
             Some(Ailment::DiskHung) => Some(Trouble::DiskHung),
             _ => None,
         };
-        let lags = || self.truth.regions.iter().any(|it| self.awaits_snapshot(health.id, it.id));
+        let lags = || self.truth.regions.iter().any(|it| self.truth.may_lag(health.id, it.id));
         let trouble = trouble.or(health.trouble.filter(|it| *it == Trouble::Lagging && lags()));
         if health.trouble != trouble {
             return Err(format!("the trouble is {trouble:?}: {health:?}"));

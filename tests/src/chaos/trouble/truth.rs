@@ -57,6 +57,8 @@ pub(super) struct Truth {
     replicas: BTreeMap<StoreId, usize>,
     /// What each store has used within the last [`BEAT`], and when.
     memory: Vec<(Time, StoreId, u64)>,
+    /// When each replica last needed a snapshot from its leader.
+    needed_snapshot_at: BTreeMap<(StoreId, RegionId), Time>,
     /// Of any store, region, replica or leader.
     pub(super) last_change: (Time, String),
     has_had_fault: bool,
@@ -70,6 +72,7 @@ impl Truth {
         self.memory.retain(|(at, ..)| self.now <= at + BEAT);
         self.look_at_stores(sim);
         self.look_at_regions(sim);
+        self.look_at_logs(sim);
 
         let is_down =
             |id: &RegionId| self.region(*id).is_some_and(|region| !self.is_healthy_region(region));
@@ -144,6 +147,17 @@ impl Truth {
         }
     }
 
+    fn look_at_logs(&mut self, sim: &SimCluster) {
+        for (&region, &leader) in &self.leaders {
+            let Some(leader) = sim.status(leader, region) else { continue };
+            for store in leader.region.peers.iter().map(|peer| peer.store) {
+                if sim.status(store, region).is_some_and(|it| it.last < leader.compacted) {
+                    self.needed_snapshot_at.insert((store, region), self.now);
+                }
+            }
+        }
+    }
+
     /// Replaces the regions that a replica supersedes, unless it is itself outdated.
     fn learn(&mut self, RegionStatus { region: new, applied, .. }: &RegionStatus) {
         let known = self.applied.entry(new.id).or_default();
@@ -208,6 +222,13 @@ impl Truth {
     /// change that by any amount, even in a cluster at rest.
     pub(super) fn recent_memory(&self, store: StoreId) -> impl Iterator<Item = u64> {
         self.memory.iter().filter(move |(_, id, _)| *id == store).map(|(.., used)| *used)
+    }
+
+    /// Returns whether a report may say that a healthy replica lags. A leader waits longer after each
+    /// failed snapshot, so one can arrive in a cluster at rest. The next beat may still see the replica
+    /// catch up, and the reports repeat that until the beat after it.
+    pub(super) fn may_lag(&self, store: StoreId, region: RegionId) -> bool {
+        self.needed_snapshot_at.get(&(store, region)).is_some_and(|at| self.now <= at + 2 * BEAT)
     }
 
     pub(super) fn is_healthy(&self, store: StoreId) -> bool {

@@ -153,10 +153,10 @@ fn a_new_store_waits_for_a_leader_that_sends_it_no_beats() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
-/// In this seed, a snapshot that a full disk has delayed arrives just before the reports are judged.
+/// In this seed, a snapshot that a full disk has delayed arrives in a cluster that seems at rest.
 #[test]
 #[ignore = "long"]
-fn a_report_may_predate_a_late_snapshot() {
+fn the_reports_get_time_to_notice_a_late_snapshot() {
     let seed = 5_525_222_855;
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }

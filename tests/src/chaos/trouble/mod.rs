@@ -154,16 +154,10 @@ impl<'a> TroubleRun<'a> {
     /// Runs until neither the regions nor the trouble change, and judges the result.
     fn rest(&mut self) -> Result<(), String> {
         let mut deadline = self.run.cluster.now() + REST_WITHIN;
-        let mut has_awaited = false;
         loop {
             deadline += self.await_trust()?;
             if self.is_at_rest_for(REST) {
-                // The planner gets a whole further period after the snapshot has arrived.
-                let awaits = placement::awaits_snapshot(self.run.sim()?, &self.truth);
-                if !std::mem::replace(&mut has_awaited, awaits) && !awaits {
-                    break;
-                }
-                self.truth.last_change = (self.truth.now, "a replica needs a snapshot".to_owned());
+                break;
             }
             if self.truth.now > deadline {
                 return Err(format!("the planner doesn't rest: {}", self.truth.last_change.1));

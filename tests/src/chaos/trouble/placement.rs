@@ -158,16 +158,6 @@ pub(super) fn judge_rest(
     Ok(())
 }
 
-/// Returns whether a replica needs a snapshot, although all stores are healthy. After a full disk, it
-/// may wait longer for the next attempt than the planner ever pauses, and its store gets no work meanwhile.
-pub(super) fn awaits_snapshot(sim: &SimCluster, truth: &Truth) -> bool {
-    let needs_snapshot = |region: &Arc<Region>| {
-        let replicas = || region.peers.iter().filter_map(|peer| sim.status(peer.store, region.id));
-        replicas().map(|it| it.last).min() < replicas().map(|it| it.compacted).max()
-    };
-    truth.is_whole() && truth.regions.iter().any(needs_snapshot)
-}
-
 /// Returns for how long the planner may distrust the leader zone, if a leader has yet to move there.
 pub(super) fn awaited_trust(
     sim: &SimCluster,

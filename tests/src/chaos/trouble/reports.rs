@@ -137,7 +137,7 @@ impl View<'_> {
             true => {
                 self.truth.is_healthy(*store)
                     && real.voters().any(|voter| voter == *store)
-                    && !self.truth.may_lag(*store, real.id)
+                    && !self.truth.awaits_snapshot(*store, real.id)
             }
             false => !self.truth.is_connected(*store) && info.region.has_member_on(*store),
         };
@@ -154,7 +154,8 @@ impl View<'_> {
             Some(Ailment::DiskHung) => Some(Trouble::DiskHung),
             _ => None,
         };
-        let lags = || self.truth.regions.iter().any(|it| self.truth.may_lag(health.id, it.id));
+        let lags =
+            || self.truth.regions.iter().any(|it| self.truth.awaits_snapshot(health.id, it.id));
         let trouble = trouble.or(health.trouble.filter(|it| *it == Trouble::Lagging && lags()));
         if health.trouble != trouble {
             return Err(format!("the trouble is {trouble:?}: {health:?}"));

@@ -57,8 +57,8 @@ pub(super) struct Truth {
     replicas: BTreeMap<StoreId, usize>,
     /// What each store has used within the last [`BEAT`], and when.
     memory: Vec<(Time, StoreId, u64)>,
-    /// When each replica last needed a snapshot from its leader.
-    needed_snapshot_at: BTreeMap<(StoreId, RegionId), Time>,
+    /// The replicas that need entries which their leader has compacted.
+    awaiting_snapshot: BTreeSet<(StoreId, RegionId)>,
     /// Of any store, region, replica or leader.
     pub(super) last_change: (Time, String),
     has_had_fault: bool,
@@ -148,13 +148,22 @@ impl Truth {
     }
 
     fn look_at_logs(&mut self, sim: &SimCluster) {
+        let before = std::mem::take(&mut self.awaiting_snapshot);
         for (&region, &leader) in &self.leaders {
             let Some(leader) = sim.status(leader, region) else { continue };
             for store in leader.region.peers.iter().map(|peer| peer.store) {
                 if sim.status(store, region).is_some_and(|it| it.last < leader.compacted) {
-                    self.needed_snapshot_at.insert((store, region), self.now);
+                    self.awaiting_snapshot.insert((store, region));
                 }
             }
+        }
+
+        // The reports and the planner need time to notice that a snapshot has arrived. If all stores
+        // are healthy, it has to arrive, so the cluster isn't at rest before that either.
+        let has_arrived =
+            before.difference(&self.awaiting_snapshot).any(|(store, _)| self.is_healthy(*store));
+        if has_arrived || (!self.awaiting_snapshot.is_empty() && self.is_whole()) {
+            self.last_change = (self.now, "a replica needs a snapshot".to_owned());
         }
     }
 
@@ -224,11 +233,9 @@ impl Truth {
         self.memory.iter().filter(move |(_, id, _)| *id == store).map(|(.., used)| *used)
     }
 
-    /// Returns whether a report may say that a healthy replica lags. A leader waits longer after each
-    /// failed snapshot, so one can arrive in a cluster at rest. The next beat may still see the replica
-    /// catch up, and the reports repeat that until the beat after it.
-    pub(super) fn may_lag(&self, store: StoreId, region: RegionId) -> bool {
-        self.needed_snapshot_at.get(&(store, region)).is_some_and(|at| self.now <= at + 2 * BEAT)
+    /// A healthy store can still lag, since a leader waits longer after each failed snapshot.
+    pub(super) fn awaits_snapshot(&self, store: StoreId, region: RegionId) -> bool {
+        self.awaiting_snapshot.contains(&(store, region))
     }
 
     pub(super) fn is_healthy(&self, store: StoreId) -> bool {

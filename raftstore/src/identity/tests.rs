@@ -457,6 +457,20 @@ fn a_store_that_was_restored_beside_its_cluster_is_told_to_join() {
 }
 
 #[test]
+#[cfg(feature = "tcp")]
+fn only_a_store_that_has_joined_replaces_another() {
+    let (_disks, [a, ..]) = cluster();
+    let newcomer = StoreId(4);
+
+    // Two founders at one address are a mistake, which deserves its warning.
+    a.set_addresses(&[B, C].map(|store| (store, "b:1".to_owned())).into());
+    assert!(!a.is_replaced(B));
+
+    a.set_addresses(&[C, newcomer].map(|store| (store, "c:1".to_owned())).into());
+    assert_eq!([B, C, newcomer].map(|store| a.is_replaced(store)), [false, true, false]);
+}
+
+#[test]
 fn a_founder_that_was_given_up_is_not_awaited() {
     let a = start(&SimDisk::new(1), A, &ALL, 0);
     a.fence(&[B].into()).expect("a working disk");

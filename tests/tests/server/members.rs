@@ -245,6 +245,16 @@ fn only_the_missing_founder_of_a_new_cluster_is_silent() {
 }
 
 #[test]
+fn a_store_that_answers_with_other_settings_is_unlinked() {
+    let mut stores = start(3);
+    (0..3).for_each(|store| write(stores.address(store), "k"));
+    stores.kill(2).unwrap();
+
+    let (_other, _) = server(&stores.data(2), &["--reads", "lease"]);
+    wait_for_stores(stores.address(0), &["id=1", "id=2", "id=3 state=unlinked"]);
+}
+
+#[test]
 fn a_new_cluster_names_the_founder_that_it_waits_for() {
     let mut stores = start(2);
     write(stores.address(0), "k");

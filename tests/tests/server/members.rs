@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::thread;
+use std::time::Duration;
 
 use harness::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_for};
 use rustix::process::Signal;
@@ -241,7 +242,12 @@ fn only_the_missing_founder_of_a_new_cluster_is_silent() {
             .eq([false, false, true])
             .then_some(())
     };
-    wait_for("one silent store", LONG, list).unwrap();
+
+    // A store has no state while its first connection is being set up, so one look proves little.
+    for _ in 0..10 {
+        wait_for("one silent store", LONG, list).unwrap();
+        thread::sleep(Duration::from_millis(100));
+    }
 }
 
 #[test]

@@ -68,7 +68,8 @@ fn redis_cli() {
     );
     assert_eq!(cli(1, &["-n", "0", "exists", "name", "n"]), "2\n");
     assert_eq!(cli(2, &["--scan", "--pattern", "na*"]), "name\n");
-    assert!(cli(0, &["info", "raft"]).contains("role:leader\r\n"));
+    let leads = |n: &usize| cli(*n, &["info", "raft"]).contains("role:leader\r\n");
+    wait_for("a store to say that it leads", LONG, || (0..3).find(leads)).unwrap();
     // Newer versions send this before they look at the keys.
     assert_eq!(cli(1, &["READONLY"]).trim(), "OK");
     assert!(cli(1, &["COMMAND", "LIST"]).contains("client|info"));

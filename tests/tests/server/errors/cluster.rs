@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use harness::processes::{LONG, RedisClient, wait_for};
@@ -140,6 +141,19 @@ impl ServerCluster {
     /// From now on, drops all packets to and from a store.
     pub(crate) fn cut_off(&self, store: StoreId) {
         self.network.add_filter(Arc::new(move |from, to, _| from != store && to != store));
+    }
+
+    /// Returns a flag that is set whenever a request with this text is sent. Earlier filters hide it.
+    pub(crate) fn watch_requests(&self, text: &'static str) -> Arc<AtomicBool> {
+        let was_sent = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&was_sent);
+        self.network.add_filter(Arc::new(move |_, _, packet| {
+            if let Packet::Request { body, .. } = packet {
+                flag.fetch_or(String::from_utf8_lossy(body).contains(text), Ordering::SeqCst);
+            }
+            true
+        }));
+        was_sent
     }
 
     /// From now on, drops all replies to forwarded requests, and all beats.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use harness::processes::{LONG, RedisReply};
@@ -74,6 +75,7 @@ pub(crate) fn a_store_that_lags(told: &SeenErrors) {
 /// An isolated store, a single store, and a leader whose reply is lost.
 pub(crate) fn no_leader(told: &SeenErrors) {
     let mut cluster = ServerCluster::start(3, impatient);
+    let late = format!("UNKNOWN there was no result in time; {MAYBE}");
     let unknown = until("a write whose answer is lost", || {
         cluster.heal();
         let (_, follower) = cluster.leader_and_follower();
@@ -81,20 +83,27 @@ pub(crate) fn no_leader(told: &SeenErrors) {
         cluster.lose_replies();
         let reply = client.ask("SET forwarded yes");
         // If the leader hasn't changed in the meantime, the write has succeeded.
-        (reply.is_error("UNKNOWN ") && client.ask("GET forwarded").text() == "yes").then_some(reply)
+        (reply.is_error(&late) && client.ask("GET forwarded").text() == "yes").then_some(reply)
     });
-    told.note("SET", unknown, &format!("UNKNOWN there was no result in time; {MAYBE}"));
+    told.note("SET", unknown, &late);
 
     cluster.heal();
     let (_, follower) = cluster.leader_and_follower();
+    let was_sent = cluster.watch_requests("isolated");
     cluster.cut_off(follower);
     let mut client = cluster.client(follower);
     let wait_until_lost = |cluster: &ServerCluster| {
         let has_lost = || cluster.status(follower).leader.is_none().then_some(());
         until("a store to give its leader up", has_lost);
     };
-    wait_until_lost(&cluster);
-    told.note("SET", client.ask("SET k v"), NO_LEADER);
+    let refused = until("a write that stays on its store", || {
+        wait_until_lost(&cluster);
+        let reply = client.ask("SET k isolated");
+        // For a moment, the store may still relay to a deputy. It then can't know the outcome.
+        let is_lost = was_sent.swap(false, Ordering::SeqCst) && reply.is_error("UNKNOWN ");
+        (!is_lost).then_some(reply)
+    });
+    told.note("SET", refused, NO_LEADER);
     told.note("GET", client.ask("GET k"), NO_LEADER);
     cluster.heal();
     cluster.leader();
@@ -116,14 +125,20 @@ pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
         // A new cluster, or the write of an earlier attempt could be mistaken for this one.
         let cluster = ServerCluster::start(3, patient);
         let (leader, follower) = cluster.leader_and_follower();
+        let term = cluster.status(leader).term;
+        let still_leads = || cluster.leader() == leader && cluster.status(leader).term == term;
         cluster.lose_replies();
         let mut client = cluster.client(follower);
         client.send(b"INCR n\r\n").unwrap();
         let mut witness = cluster.client(leader);
         until("it to be done, or the leader to be another one", || {
             let is_done = matches!(witness.ask("GET n"), RedisReply::Bulk(Some(_)));
-            (is_done || cluster.leader() != leader).then_some(())
+            (is_done || !still_leads()).then_some(())
         });
+        // After an election, the write may be waiting on another connection.
+        if !still_leads() {
+            return None;
+        }
         cluster.break_connection(follower, leader);
         let reply = client.reply().unwrap();
         reply.is_error("UNKNOWN ").then_some(reply)
@@ -202,10 +217,7 @@ fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (ServerCluster, SimDisk) {
 /// get an error if there are too many of them.
 pub(crate) fn a_disk_without_room(told: &SeenErrors) {
     const STORE: StoreId = StoreId(1);
-    let (cluster, drive) = on_a_drive(|options| {
-        options.server.answer_timeout = Duration::from_millis(200);
-        options.server.clients_max = 2;
-    });
+    let (cluster, drive) = on_a_drive(|options| options.server.clients_max = 2);
     let mut client = cluster.client(STORE);
     let mut other = cluster.client(STORE);
     assert_eq!(client.ask("PING").text(), "PONG");

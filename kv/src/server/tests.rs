@@ -602,7 +602,10 @@ fn answer(client: &mut Client, buffer: &mut Vec<u8>) -> Vec<u8> {
             return buffer.drain(..len).collect();
         }
         let mut more = [0; 4096];
-        let n = client.socket.read(&mut more).unwrap();
+        let n = match client.socket.read(&mut more) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
+            read => read.unwrap(),
+        };
         assert_ne!(n, 0, "closed after {:?}", buffer.escape_ascii().to_string());
         buffer.extend_from_slice(&more[..n]);
     }

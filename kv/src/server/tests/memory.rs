@@ -227,19 +227,11 @@ impl<S: Read + Write> Client<S> {
     /// Receives exactly these bytes.
     pub(super) fn expect(&mut self, expected: impl AsRef<[u8]>) {
         let expected = expected.as_ref();
-        let mut got = vec![0; expected.len()];
-        let mut len = 0;
-        while len < got.len() {
-            let n = self.socket.read(&mut got[len..]).unwrap_or_else(|e| {
-                panic!("{e} after {:?}", got[..len.min(500)].escape_ascii().to_string())
-            });
-            if n == 0 {
-                break;
-            }
-            len += n;
-        }
         let show = |bytes: &[u8]| bytes[..bytes.len().min(500)].escape_ascii().to_string();
-        assert!(got[..len] == *expected, "got {}, expected {}", show(&got[..len]), show(expected));
+        let mut got = Vec::new();
+        let read = (&mut self.socket).take(expected.len() as u64).read_to_end(&mut got);
+        read.unwrap_or_else(|e| panic!("{e} after {:?}", show(&got)));
+        assert!(got == expected, "got {}, expected {}", show(&got), show(expected));
     }
 
     /// Sends a command and checks the reply, which is given without line breaks.
@@ -253,7 +245,7 @@ impl<S: Read + Write> Client<S> {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             let mut byte = [0];
-            assert_eq!(self.socket.read(&mut byte).unwrap(), 1, "closed after {line:?}");
+            self.socket.read_exact(&mut byte).unwrap_or_else(|e| panic!("{e} after {line:?}"));
             line.push(byte[0]);
         }
         String::from_utf8(line).unwrap().trim_end().to_owned()

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use harness::processes::{LONG, Ports, RedisClient, RedisReply};
+use harness::processes::{LONG, Ports, RedisClient, RedisReply, wait_for};
 use kv::bench::{LocalCluster, Sync};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -43,6 +43,11 @@ fn a_split_cluster_is_measured_and_verified() {
 
 #[test]
 fn table_json_and_page_agree() {
+    wait_for("a run with answers at each point", LONG, check_table_json_and_page).unwrap();
+}
+
+/// Returns `None` if a point has no answers. A single slow sync can take all of its time.
+fn check_table_json_and_page() -> Option<()> {
     let dir = TempDir::new().unwrap();
     let files = ["--json", "figures.json", "--html", "figures.html"];
     let args = [&["mixed", "--clients", "2,8", "--payload", "64,99"][..], &files].concat();
@@ -61,10 +66,7 @@ fn table_json_and_page_agree() {
     let expected = [(2, 64), (8, 64), (2, 99), (8, 99)].map(|(n, bytes)| (Some(n), Some(bytes)));
     assert_eq!(loads.collect::<Vec<_>>(), expected);
     for point in points {
-        assert!(
-            point["requests"].as_u64() > Some(0)
-                && point["errors"] == Value::Object(Default::default())
-        );
+        assert_eq!(point["errors"], Value::Object(Default::default()));
         let latencies = point["latency_ns"].as_array().unwrap().iter();
         assert!(latencies.map(|at| at["ns"].as_u64()).is_sorted(), "{point}");
     }
@@ -74,6 +76,8 @@ fn table_json_and_page_agree() {
     for outside in ["<script", "http:", "https:", "url(", "@import", "src="] {
         assert!(!page.contains(outside), "the page must not refer to {outside}");
     }
+
+    points.iter().all(|point| point["requests"].as_u64() > Some(0)).then_some(())
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn table_json_and_page_agree() {
     wait_for("a run with answers at each point", LONG, check_table_json_and_page).unwrap();
 }
 
-/// Returns `None` if a point has no answers. A single slow sync can take all of its time.
+/// Returns `None` if a point has no answers. One slow sync can outlast its 300 ms.
 fn check_table_json_and_page() -> Option<()> {
     let dir = TempDir::new().unwrap();
     let files = ["--json", "figures.json", "--html", "figures.html"];

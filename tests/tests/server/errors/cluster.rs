@@ -143,7 +143,8 @@ impl ServerCluster {
         self.network.add_filter(Arc::new(move |from, to, _| from != store && to != store));
     }
 
-    /// Returns a flag that is set whenever a request with this text is sent. Earlier filters hide it.
+    /// Returns a flag that is set whenever a request with this text is sent. Call this before
+    /// `cut_off`, since it doesn't see what earlier filters drop.
     pub(crate) fn watch_requests(&self, text: &'static str) -> Arc<AtomicBool> {
         let was_sent = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&was_sent);

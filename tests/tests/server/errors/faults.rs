@@ -75,7 +75,6 @@ pub(crate) fn a_store_that_lags(told: &SeenErrors) {
 /// An isolated store, a single store, and a leader whose reply is lost.
 pub(crate) fn no_leader(told: &SeenErrors) {
     let mut cluster = ServerCluster::start(3, impatient);
-    let late = format!("UNKNOWN there was no result in time; {MAYBE}");
     let unknown = until("a write whose answer is lost", || {
         cluster.heal();
         let (_, follower) = cluster.leader_and_follower();
@@ -83,9 +82,10 @@ pub(crate) fn no_leader(told: &SeenErrors) {
         cluster.lose_replies();
         let reply = client.ask("SET forwarded yes");
         // If the leader hasn't changed in the meantime, the write has succeeded.
-        (reply.is_error(&late) && client.ask("GET forwarded").text() == "yes").then_some(reply)
+        let is_late = reply.is_error("UNKNOWN ") && !reply.is_error("UNKNOWN the leader was lost");
+        (is_late && client.ask("GET forwarded").text() == "yes").then_some(reply)
     });
-    told.note("SET", unknown, &late);
+    told.note("SET", unknown, &format!("UNKNOWN there was no result in time; {MAYBE}"));
 
     cluster.heal();
     let (_, follower) = cluster.leader_and_follower();
@@ -96,14 +96,14 @@ pub(crate) fn no_leader(told: &SeenErrors) {
         let has_lost = || cluster.status(follower).leader.is_none().then_some(());
         until("a store to give its leader up", has_lost);
     };
-    let refused = until("a write that stays on its store", || {
+    let refused = (0..3).find_map(|_| {
         wait_until_lost(&cluster);
         let reply = client.ask("SET k isolated");
         // For a moment, the store may still relay to a deputy. It then can't know the outcome.
-        let is_lost = was_sent.swap(false, Ordering::SeqCst) && reply.is_error("UNKNOWN ");
-        (!is_lost).then_some(reply)
+        let was_relayed = was_sent.swap(false, Ordering::SeqCst) && reply.is_error("UNKNOWN ");
+        (!was_relayed).then_some(reply)
     });
-    told.note("SET", refused, NO_LEADER);
+    told.note("SET", refused.expect("the store stops relaying"), NO_LEADER);
     told.note("GET", client.ask("GET k"), NO_LEADER);
     cluster.heal();
     cluster.leader();
@@ -131,7 +131,7 @@ pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
         let mut client = cluster.client(follower);
         client.send(b"INCR n\r\n").unwrap();
         let mut witness = cluster.client(leader);
-        until("it to be done, or the leader to be another one", || {
+        until("it to be done, or an election", || {
             let is_done = matches!(witness.ask("GET n"), RedisReply::Bulk(Some(_)));
             (is_done || !still_leads()).then_some(())
         });
@@ -217,7 +217,10 @@ fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (ServerCluster, SimDisk) {
 /// get an error if there are too many of them.
 pub(crate) fn a_disk_without_room(told: &SeenErrors) {
     const STORE: StoreId = StoreId(1);
-    let (cluster, drive) = on_a_drive(|options| options.server.clients_max = 2);
+    let (cluster, drive) = on_a_drive(|options| {
+        options.server.answer_timeout = Duration::from_millis(200);
+        options.server.clients_max = 2;
+    });
     let mut client = cluster.client(STORE);
     let mut other = cluster.client(STORE);
     assert_eq!(client.ask("PING").text(), "PONG");

@@ -18,6 +18,8 @@ fn the_allocator_has_its_settings() {
     let settings = &report["jemalloc"]["opt"];
     assert_eq!(settings["narenas"], 1);
     assert_eq!(settings["dirty_decay_ms"], 100);
+    let has_huge_pages = fs::exists("/sys/kernel/mm/transparent_hugepage/enabled").unwrap();
+    assert_eq!(settings["thp"], if has_huge_pages { "never" } else { "not supported" });
 }
 
 #[test]

@@ -12,12 +12,19 @@
 //! which has the least time left.
 //!
 //! A single pause, as for a copy of the state, says nothing about the next commands. So it takes two
-//! slow batches in a row, and the faster of two measurements counts.
+//! slow batches in a row to begin an overload, and the faster of two measurements counts for that.
+//!
+//! During an overload, the errors aren't alike: a short backlog only idles the state for a moment,
+//! while a long one makes commands time out. If commands differ in cost, a few expensive ones
+//! in a row must fit. So the limit follows a slow measurement at once, and only forgets it gradually.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft::Index;
+
+/// The assumed cost halves over as many entries as would take this many timeouts at that cost.
+const HALF_LIFE_TIMEOUTS: f64 = 4.0;
 
 /// What a store knows about the pace of its state. The caller provides all times.
 #[derive(Debug, Default)]
@@ -31,6 +38,10 @@ pub(super) struct Overload {
     /// The last two measurements, and the one that is still too short.
     measured: [Work; 2],
     measuring: Work,
+    /// The cost of an entry that the limit assumes.
+    cost: Duration,
+    /// The work since the overload began, which says what a refused command would have taken.
+    total: Work,
     /// The idle time that ends the overload, or zero if there is none.
     excess: Duration,
 }
@@ -39,6 +50,12 @@ pub(super) struct Overload {
 struct Work {
     entries: u32,
     time: Duration,
+}
+
+impl Work {
+    fn per_entry(self) -> Duration {
+        self.time / self.entries.max(1)
+    }
 }
 
 impl Overload {
@@ -52,9 +69,9 @@ impl Overload {
 
     /// Returns whether to take a command while this many others wait.
     pub(super) fn admits(&mut self, waiting: u64) -> bool {
-        let is_refused = self.is_overloaded() && self.time_for(waiting) > self.timeout / 2;
+        let is_refused = self.is_overloaded() && times(self.cost, waiting) > self.timeout / 2;
         if is_refused {
-            self.excess = (self.excess + self.time_for(1)).min(self.timeout);
+            self.excess = (self.excess + self.total.per_entry()).min(self.timeout);
         }
         !is_refused
     }
@@ -69,11 +86,23 @@ impl Overload {
         self.measuring.time += now.saturating_sub(self.since);
         (self.is_applying, self.since) = (false, now);
 
-        // During an overload, a few cheap entries must not lift the limit.
+        // During an overload, a few cheap entries are no measurement.
         let Work { entries, time } = self.measuring;
-        let is_long = self.is_slow(time.max(self.time_for(entries.into())));
-        if entries > 0 && (is_long || !self.is_overloaded()) {
-            self.measured = [self.measured[1], std::mem::take(&mut self.measuring)];
+        let expected = time.max(times(self.cost, entries.into()));
+        if entries == 0 || (self.is_overloaded() && !self.is_slow(expected)) {
+            return;
+        }
+        let work = std::mem::take(&mut self.measuring);
+        self.measured = [self.measured[1], work];
+
+        if self.is_overloaded() {
+            let halvings = expected.div_duration_f64(self.timeout) / HALF_LIFE_TIMEOUTS;
+            self.cost = self.cost.mul_f64(0.5_f64.powf(halvings)).max(work.per_entry());
+            self.total.entries = self.total.entries.saturating_add(entries);
+            self.total.time += time;
+        } else {
+            self.cost = self.measured[0].per_entry().min(work.per_entry());
+            self.total = Work { entries: 1, time: self.cost };
         }
     }
 
@@ -88,7 +117,7 @@ impl Overload {
         let is_late = self.commits.front().is_some_and(|(_, seen)| now - *seen >= self.timeout);
         let stays_slow =
             self.is_slow(self.measured[1].time) && self.is_slow(now.saturating_sub(self.since));
-        let backlog = self.time_for(commit.saturating_sub(applied));
+        let backlog = times(self.cost, commit.saturating_sub(applied));
         if is_late && stays_slow && backlog > self.timeout / 4 * 3 {
             self.excess = self.excess.max(self.timeout / 4);
         }
@@ -104,10 +133,8 @@ impl Overload {
     fn is_slow(&self, time: Duration) -> bool {
         time >= self.timeout / 32
     }
+}
 
-    /// Returns how long the state needs for this many entries.
-    fn time_for(&self, entries: u64) -> Duration {
-        let [older, newer] = self.measured.map(|work| work.time / work.entries.max(1));
-        older.min(newer).saturating_mul(entries.try_into().unwrap_or(u32::MAX))
-    }
+fn times(cost: Duration, entries: u64) -> Duration {
+    cost.saturating_mul(entries.try_into().unwrap_or(u32::MAX))
 }

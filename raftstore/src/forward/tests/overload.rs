@@ -131,6 +131,20 @@ fn beyond_its_capacity_a_leader_refuses_the_excess_and_serves_the_rest_in_time()
 }
 
 #[test]
+fn commands_of_uneven_cost_are_served_in_time_too() {
+    for (seed, (one_in, cost)) in [(50, 750), (10, 150), (20, 600)].into_iter().enumerate() {
+        let is_costly =
+            move |now| fastrand::Rng::with_seed(now << 8 | seed as u64).u32(..one_in) == 0;
+        let load = move |now| (every(8, now), if is_costly(now) { cost } else { 1 });
+        let (_, counts) = simulate(60_000..240_000, load);
+
+        let capacity = 180_000 / (1 + cost / u64::from(one_in));
+        assert!(counts.late * 200 < counts.in_time, "one in {one_in}: {counts:?}");
+        assert!(counts.in_time > capacity / 2, "one in {one_in}: {counts:?}");
+    }
+}
+
+#[test]
 fn bursts_that_finish_in_time_are_not_refused_even_after_an_overload() {
     let burst = |now| 140 * every(TIMEOUT_MS, now);
     let (_, counts) = simulate(0..30_000, move |now| (burst(now), 20));

@@ -9,7 +9,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
@@ -37,6 +37,8 @@ const FILES_BYTES: u64 = 160 << 20;
 static READ_AT: AtomicU64 = AtomicU64::new(u64::MAX);
 static USED: AtomicU64 = AtomicU64::new(0);
 static GAPS: AtomicU64 = AtomicU64::new(0);
+/// The bitwise or of all readings of the bytes in active pages.
+static ACTIVE_BITS: AtomicUsize = AtomicUsize::new(0);
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the number of allocated bytes, which may be up to 10 ms old. We need jemalloc for this;
@@ -58,6 +60,13 @@ pub(crate) fn gaps() -> u64 {
     GAPS.load(Ordering::Relaxed)
 }
 
+/// Returns the size of jemalloc's pages, which is 64 KiB on ARM Linux whatever the kernel's is. Reading
+/// that setting takes unsafe code, but it is also the largest power of two that divides all readings.
+fn page_bytes() -> usize {
+    let bits = ACTIVE_BITS.load(Ordering::Relaxed);
+    bits & bits.wrapping_neg()
+}
+
 /// Takes a new reading for [`used`] and [`gaps`].
 pub(crate) fn refresh() {
     let read =
@@ -65,11 +74,12 @@ pub(crate) fn refresh() {
     let (used, active) = read.unwrap_or_default();
     USED.store(used as u64, Ordering::Relaxed);
     GAPS.store(active.saturating_sub(used) as u64, Ordering::Relaxed);
+    ACTIVE_BITS.fetch_or(active, Ordering::Relaxed);
 }
 
 /// Returns the heap that all stores of this process share.
 pub(crate) fn heap() -> Arc<Heap> {
-    static HEAP: LazyLock<Arc<Heap>> = LazyLock::new(|| Arc::new(Heap::new(gaps)));
+    static HEAP: LazyLock<Arc<Heap>> = LazyLock::new(|| Arc::new(Heap::new(gaps, page_bytes)));
     Arc::clone(&HEAP)
 }
 

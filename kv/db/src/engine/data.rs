@@ -153,6 +153,11 @@ impl RegionData {
         taken
     }
 
+    /// See [`Tree::own_bytes`].
+    pub(super) fn own_bytes(&self) -> u64 {
+        self.trees.iter().map(Tree::own_bytes).sum()
+    }
+
     /// Returns all trees, including the index.
     pub(super) fn trees_mut(&mut self) -> impl Iterator<Item = &mut Tree> {
         self.trees.iter_mut().chain([&mut self.by_expiry])

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::panic::RefUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -39,7 +40,11 @@ impl From<Revoked> for io::Error {
 
 /// The draining views of an engine.
 #[derive(Default)]
-pub(super) struct Views(Mutex<Vec<Weak<DrainingView>>>);
+pub(super) struct Views {
+    list: Mutex<Vec<Weak<DrainingView>>>,
+    /// What they have freed since [`MemReader::held_bytes`] was last called.
+    released_bytes: AtomicU64,
+}
 
 // Released programs rely on this for snapshots.
 impl RefUnwindSafe for Views {}
@@ -48,8 +53,18 @@ impl MemReader {
     /// Returns the draining views that still hold data.
     pub(crate) fn views(&self) -> Vec<Arc<DrainingView>> {
         let views =
-            Vec::from_iter(self.shared.lock().live.0.lock().iter().filter_map(Weak::upgrade));
+            Vec::from_iter(self.shared.lock().live.list.lock().iter().filter_map(Weak::upgrade));
         views.into_iter().filter(|view| view.rest.lock().is_some()).collect()
+    }
+
+    /// Returns the size of the leaves and values that only snapshots have. Only views report what they
+    /// release, so the rest counts until there is no snapshot at all.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        let mut state = self.shared.lock();
+        let released = state.live.released_bytes.swap(0, Ordering::Relaxed);
+        let Some(held) = &mut state.batch().superseded.held_bytes else { return 0 };
+        *held = held.saturating_sub(released);
+        *held
     }
 }
 
@@ -60,7 +75,7 @@ impl MemSnapshot {
             Mutex::new(Some((self.content.data(region).without_index(), Arc::clone(&self.live))));
         let view = Arc::new(DrainingView { region, holder, rest });
 
-        let mut views = self.live.0.lock();
+        let mut views = self.live.list.lock();
         if views.len() == views.capacity() {
             views.retain(|view| view.strong_count() > 0);
         }
@@ -69,31 +84,47 @@ impl MemSnapshot {
     }
 }
 
+impl Drop for DrainingView {
+    fn drop(&mut self) {
+        self.revoke();
+    }
+}
+
 impl DrainingView {
     /// Removes the first pairs of a column family and returns them, unless there are none left.
     pub(crate) fn next_piece(&self, cf: Cf) -> Result<Option<RegionData>, Revoked> {
-        let piece = self.change(|rest| {
+        let (piece, _) = self.take_before(cf, |rest| {
             // The rows of sessions stay together, since one of them says how to read the others.
             let last = rest.tree(cf).key_at(PIECE_BYTES).filter(|_| cf != Cf::Session);
-            let end = last.map(|last| [last, &[0]].concat());
-            rest.take_before(cf, end.as_deref())
+            last.map(|last| [last, &[0]].concat())
         })?;
         Ok(Some(piece).filter(|piece| piece.count(cf, b"", b"") > 0))
     }
 
     /// Releases the pairs of a column family before `end`, or else all of them. Returns the rest.
     pub(crate) fn release(&self, cf: Cf, end: Option<&[u8]>) -> Result<RegionData, Revoked> {
-        self.change(|rest| (rest.take_before(cf, end), rest.clone())).map(|(_, rest)| rest)
+        self.take_before(cf, |_| end.map(<[u8]>::to_vec)).map(|(_, rest)| rest)
     }
 
     /// Releases all data, which makes the reader fail.
     pub(crate) fn revoke(&self) {
         // The data is freed without the lock.
         let rest = self.rest.lock().take();
-        drop(rest);
+        if let Some((rest, views)) = rest {
+            views.released_bytes.fetch_add(rest.own_bytes(), Ordering::Relaxed);
+        }
     }
 
-    fn change<R>(&self, change: impl FnOnce(&mut RegionData) -> R) -> Result<R, Revoked> {
-        self.rest.lock().as_mut().map(|(rest, _)| change(rest)).ok_or(Revoked)
+    /// Removes the pairs before the key that `end` returns. Returns them, and the rest.
+    fn take_before(
+        &self,
+        cf: Cf,
+        end: impl FnOnce(&RegionData) -> Option<Vec<u8>>,
+    ) -> Result<(RegionData, RegionData), Revoked> {
+        let mut rest = self.rest.lock();
+        let (rest, views) = rest.as_mut().ok_or(Revoked)?;
+        let taken = rest.take_before(cf, end(rest).as_deref());
+        views.released_bytes.fetch_add(taken.own_bytes(), Ordering::Relaxed);
+        Ok((taken, rest.clone()))
     }
 }

@@ -75,6 +75,11 @@ impl Keys {
         self.ends.len()
     }
 
+    /// Returns the size of the buffer.
+    pub(super) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     pub(super) fn get(&self, at: usize) -> &[u8] {
         &self.bytes[self.start(at)..self.ends[at] as usize]
     }

@@ -88,6 +88,9 @@ pub(crate) type Visit<'a> = dyn FnMut(Cf, &[u8], &[u8]) + 'a;
 /// In a smaller tree, prefetching costs more than it saves.
 pub(crate) const PREFETCH_KEYS_MIN: u64 = 32_768;
 
+/// [`MemEngine::repack`] keeps readers waiting for this much data, or about a millisecond.
+const REPACK_BYTES: u64 = 512 << 10;
+
 /// The data as of some point in time.
 ///
 /// Ranges exclude `end`. An empty `start` or `end` means no limit.
@@ -176,11 +179,36 @@ pub(crate) struct RepackCursor {
     key: Vec<u8>,
 }
 
+/// How much of a region [`MemEngine::repack`] has copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Repacked {
+    Some,
+    All,
+    /// A snapshot shares the next part, so the cursor hasn't moved.
+    Shared,
+}
+
+/// What writes have replaced since the oldest snapshot.
+#[derive(Default)]
+struct Superseded {
+    /// See [`Memory::superseded_bytes`].
+    bytes: u64,
+    /// See [`MemReader::held_bytes`]. `None` if there is no snapshot, which saves the counting.
+    held_bytes: Option<u64>,
+}
+
+impl Superseded {
+    fn add(&mut self, bytes: u64, held_bytes: u64) {
+        self.bytes += bytes;
+        self.held_bytes = self.held_bytes.map(|sum| sum + held_bytes);
+    }
+}
+
 #[derive(Default)]
 struct EngineState {
     content: Content,
     live: Arc<Views>,
-    superseded_bytes: u64,
+    superseded: Superseded,
     /// Set during modifications. If it can be seen at any other time, there was a panic in the
     /// middle of one.
     torn: bool,
@@ -244,10 +272,15 @@ impl MemEngine {
         change: impl FnOnce(&mut WriteBatch<'_>) -> R,
     ) -> R {
         let mut content = self.shared.lock().snapshot().content;
-        let mut removed = 0;
-        let batch = WriteBatch::new(&mut content, &mut removed);
-        let result = batch.run(region, applied, change);
-        self.publish(content, removed);
+        let held_bytes = self.shared.lock().batch().superseded.held_bytes.map(|_| 0);
+        let (old, mut superseded) =
+            (content.data(region).clone(), Superseded { bytes: 0, held_bytes });
+        let result = WriteBatch::new(&mut content, &mut superseded).run(region, applied, change);
+
+        // The readers' version has shared everything, but isn't a snapshot that stays.
+        self.publish(content, 0);
+        let held = superseded.held_bytes.map_or(0, |held| held.saturating_sub(old.own_bytes()));
+        self.shared.lock().batch().superseded.add(superseded.bytes, held);
         result
     }
 
@@ -269,7 +302,7 @@ impl MemEngine {
         let mut state = self.shared.lock();
         let old = state.content.data(id).clone();
         let removed = state.content.remove(id);
-        *state.batch().superseded_bytes += removed;
+        state.batch().superseded.add(removed, removed);
         drop(state);
         free(old);
     }
@@ -285,28 +318,31 @@ impl MemEngine {
         self.shared.lock().memory()
     }
 
-    /// Copies about `bytes` of a region's data to new memory, without changing it. Returns how much
-    /// it has covered, which is less at the end of the region.
-    pub(crate) fn repack(&mut self, id: RegionId, at: &mut RepackCursor, bytes: u64) -> u64 {
-        // The old leaves stay until the end, so that no copy takes their place.
-        let (mut old, mut done) = (Vec::new(), 0);
-        let content = &mut self.shared.lock().content;
+    /// Copies the next part of a region's data to new memory, except for values of `large_bytes` or more.
+    pub(crate) fn repack(
+        &mut self,
+        id: RegionId,
+        at: &mut RepackCursor,
+        large_bytes: usize,
+    ) -> Repacked {
+        let EngineState { content, live, .. } = &mut *self.shared.lock();
         if content.select(id).is_none() {
-            return 0;
+            return Repacked::All;
         }
 
         for tree in content.current_data.trees_mut().skip(at.tree) {
-            let before = tree.before(&at.key).bytes;
-            let last = tree.key_at(before + bytes - done).map(<[u8]>::to_vec);
-            tree.repack(&at.key, last.as_deref(), &mut old);
+            let last = tree.key_at(tree.before(&at.key).bytes + REPACK_BYTES).map(<[u8]>::to_vec);
+            // Without a snapshot, nothing says that the other owner of a node will ever release it.
+            if tree.repack(&at.key, last.as_deref(), large_bytes) && Arc::strong_count(live) > 1 {
+                return Repacked::Shared;
+            }
             if let Some(last) = last {
                 at.key = [&last[..], &[0]].concat();
-                return bytes;
+                return Repacked::Some;
             }
-            done += tree.stats().bytes - before;
             *at = RepackCursor { tree: at.tree + 1, key: Vec::new() };
         }
-        done
+        Repacked::All
     }
 
     /// Returns whether a region's data is too large for the processor's cache.
@@ -340,7 +376,7 @@ impl MemEngine {
     fn publish(&mut self, content: Content, removed: u64) {
         let mut shared = self.shared.lock();
         shared.assert_whole();
-        *shared.batch().superseded_bytes += removed;
+        shared.batch().superseded.add(removed, removed);
         let old = std::mem::replace(&mut shared.content, content);
         drop(shared);
         // Release the lock first, because it can take a while to free the old data.
@@ -396,10 +432,11 @@ impl MemSnapshot {
 impl EngineState {
     fn batch(&mut self) -> WriteBatch<'_> {
         if Arc::strong_count(&self.live) == 1 {
-            self.superseded_bytes = 0;
+            self.superseded = Superseded::default();
+        } else {
+            self.superseded.held_bytes.get_or_insert(0);
         }
-        let EngineState { content, superseded_bytes, .. } = self;
-        WriteBatch::new(content, superseded_bytes)
+        WriteBatch::new(&mut self.content, &mut self.superseded)
     }
 
     fn snapshot(&self) -> MemSnapshot {
@@ -417,7 +454,7 @@ impl EngineState {
         Memory {
             keys: stats.len,
             live_bytes: stats.bytes,
-            superseded_bytes: if snapshots == 0 { 0 } else { self.superseded_bytes },
+            superseded_bytes: if snapshots == 0 { 0 } else { self.superseded.bytes },
             snapshots,
         }
     }
@@ -427,7 +464,7 @@ impl EngineState {
 pub struct WriteBatch<'a> {
     /// Its current region is the one being written.
     content: &'a mut Content,
-    superseded_bytes: &'a mut u64,
+    superseded: &'a mut Superseded,
     /// The region's time, which log entries can move forward.
     pub(crate) time: u64,
     pub(crate) region: Option<Region>,
@@ -438,13 +475,14 @@ pub struct WriteBatch<'a> {
 /// A state of a [`WriteBatch`] to go back to. While it exists, writes copy the nodes they change.
 pub(crate) struct Savepoint {
     data: RegionData,
+    held_bytes: Option<u64>,
     region: Option<Region>,
     lead: Option<StoreId>,
 }
 
 impl<'a> WriteBatch<'a> {
-    fn new(content: &'a mut Content, superseded_bytes: &'a mut u64) -> WriteBatch<'a> {
-        WriteBatch { content, superseded_bytes, time: 0, region: None, lead: None }
+    fn new(content: &'a mut Content, superseded: &'a mut Superseded) -> WriteBatch<'a> {
+        WriteBatch { content, superseded, time: 0, region: None, lead: None }
     }
 }
 
@@ -475,26 +513,37 @@ impl WriteBatch<'_> {
     }
 
     pub(crate) fn savepoint(&self) -> Savepoint {
-        Savepoint { data: self.data().clone(), region: self.region.clone(), lead: self.lead }
+        let (data, held_bytes) = (self.data().clone(), self.superseded.held_bytes);
+        Savepoint { data, held_bytes, region: self.region.clone(), lead: self.lead }
+    }
+
+    /// Keeps the changes since the savepoint. What only that has shared is left to no snapshot.
+    pub(crate) fn keep(&mut self, since: Savepoint) {
+        if let Some(held) = &mut self.superseded.held_bytes {
+            *held = held.saturating_sub(since.data.own_bytes());
+        }
     }
 
     /// Undoes all changes since the savepoint, except to the time.
     pub(crate) fn roll_back(&mut self, to: Savepoint) {
         self.content.current_data = to.data;
+        self.superseded.held_bytes = to.held_bytes;
         self.region = to.region;
         self.lead = to.lead;
     }
 
     /// Writes a value without changing its expiry time. Returns whether the key already existed.
     pub fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> bool {
+        self.count_shared(cf, key);
         let old = self.content.current_data.insert(cf, key, value);
         self.superseded(old)
     }
 
     /// Appends to the value of a client's key, which must exist and have `len` bytes.
     pub(crate) fn append(&mut self, cf: Cf, key: &[u8], len: usize, more: &[u8]) {
+        self.count_shared(cf, key);
         if self.content.current_data.append(cf, key, more) {
-            *self.superseded_bytes += len as u64;
+            self.superseded.bytes += len as u64;
         }
     }
 
@@ -503,14 +552,26 @@ impl WriteBatch<'_> {
         if cf == Cf::Default {
             self.set_expiry(key, None);
         }
+        // Deleting a missing key copies nothing.
+        if self.superseded.held_bytes.is_some() && self.data().value(cf, key).is_some() {
+            self.count_shared(cf, key);
+        }
         let old = self.content.current_data.remove(cf, key);
         self.superseded(old.map(|old| stats_of(key, &old)))
+    }
+
+    /// Counts what a write to this key is about to leave to snapshots.
+    #[inline]
+    fn count_shared(&mut self, cf: Cf, key: &[u8]) {
+        if let Some(sum) = &mut self.superseded.held_bytes {
+            *sum += self.content.current_data.tree(cf).shared_bytes(key);
+        }
     }
 
     /// Counts the memory of an old value, and returns whether there was one.
     fn superseded(&mut self, old: Option<Stats>) -> bool {
         let Some(old) = old else { return false };
-        *self.superseded_bytes += old.bytes;
+        self.superseded.bytes += old.bytes;
         true
     }
 
@@ -518,7 +579,7 @@ impl WriteBatch<'_> {
     pub(crate) fn delete_all(&mut self) -> u64 {
         let old = self.content.current_data.take_default();
         let deleted = old.count(Cf::Default, b"", b"");
-        *self.superseded_bytes += old.stats().bytes;
+        self.superseded.add(old.bytes(), old.bytes());
         free(old);
         deleted
     }

@@ -151,6 +151,46 @@ proptest! {
 }
 
 #[test]
+fn a_view_holds_what_writes_replace_until_it_is_read() {
+    let (mut engine, at) = (engine(), LogId::new(1, 1));
+    let reader = engine.reader();
+    let put = |batch: &mut WriteBatch<'_>, keys: std::ops::Range<u32>| {
+        keys.for_each(|key| _ = batch.put(Cf::Default, &key.to_be_bytes(), &[0; 10_000]));
+    };
+    // In values, of which a leaf takes a tenth.
+    let held = || reader.held_bytes() / 10_000;
+    engine.write(REGION, at, |batch| put(batch, 0..1000));
+    let view = engine.snapshot().draining(REGION, crate::command::answer::MemoryHolder::Backup);
+    assert_eq!(held(), 0);
+
+    // Only the first write to a key counts, however it is made.
+    engine.write(REGION, at, |batch| put(batch, 0..60));
+    engine.write(REGION, at, |batch| put(batch, 0..60));
+    assert_eq!(held(), 60);
+    engine.write_apart(REGION, at, |batch| put(batch, 0..100));
+    engine.write(REGION, at, |batch| {
+        assert!((0..1000).all(|_| !batch.delete(Cf::Default, b"missing")));
+        let before = batch.savepoint();
+        put(batch, 0..200);
+        batch.roll_back(before);
+        let before = batch.savepoint();
+        put(batch, 0..100);
+        batch.keep(before);
+    });
+    assert_eq!(held(), 100);
+
+    view.release(Cf::Default, Some(&70_u32.to_be_bytes())).unwrap();
+    assert_eq!(held(), 30);
+    engine.write(REGION, at, |batch| _ = batch.delete_all());
+    assert!(held() >= 930);
+    let (before, later) = (held(), engine.snapshot());
+    drop(view);
+    assert!(before - held() >= 930);
+    drop(later);
+    assert_eq!(held(), 0);
+}
+
+#[test]
 fn memory_use_counts_live_and_superseded_bytes() {
     let mut engine = engine();
     let put = |engine: &mut MemEngine, index, len: usize| {

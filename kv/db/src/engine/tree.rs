@@ -30,6 +30,7 @@
 mod builder;
 mod prefetch;
 mod repack;
+mod sharing;
 mod split;
 
 use std::sync::Arc;

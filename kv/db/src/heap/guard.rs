@@ -1,51 +1,52 @@
-//! Keeps the memory in bounds while entries are applied, which no store can refuse.
+//! Carries out [the rules](super) while entries are applied, which no store can refuse.
 //!
-//! **Views** release memory as they are read, so the store can wait for them. It always waits for a
-//! checkpoint, without which the log would fill the disk. Another reader may be arbitrarily slow, so it
-//! only gets a second. A leader has stopped taking writes by then. A follower can't, and revokes the
-//! view when there is no memory left.
-//!
-//! **Gaps** are closed by *repacking*: a pass that copies all small values. The allocator fills its
-//! oldest pages first, so the others become empty. A restart doesn't do that, since the log replays
-//! the same deletes.
+//! A pass copies all values that share pages. The allocator fills its oldest pages first, so the
+//! others become empty. A restart doesn't do that, since the log replays the same deletes.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use raftstore::RegionId;
 
 use super::Gauge;
 use super::usage::Usage;
-use crate::command::answer::MemoryHolder;
-use crate::engine::{DrainingView, MemEngine, MemReader, RepackCursor};
+use crate::command::answer::MemoryHolder::Checkpoint;
+use crate::engine::{MemEngine, MemReader, RepackCursor, Repacked};
 
-const PAUSE: Duration = Duration::from_millis(1);
+/// The time between two looks at the memory. A thread can only copy a few megabytes in it.
+const LOOK: Duration = Duration::from_millis(1);
 
-/// A store no longer waits for a reader that has taken this many pauses between two ticks.
-const PAUSES_MAX: u32 = 1000;
+/// A backup or a snapshot may be arbitrarily slow, so entries only wait for this many looks between
+/// two ticks, and then no more until all views are gone. They always wait for a checkpoint, without which the log would fill the disk.
+const PATIENCE: u32 = 1000;
 
-/// Repacking holds the engine's lock for this much data at a time.
-const STEP_BYTES: u64 = 512 << 10;
+/// A pass works for this long, and then rests at least as long, so entries get half of the time.
+const SLICE: Duration = Duration::from_millis(15);
 
-/// A tick repacks this much, which takes a few milliseconds.
-const TICK_BYTES: u64 = 4 << 20;
-
-/// Entries repack this many times their size, so a pass ends before they have filled an eighth.
-const REPACK_FACTOR: u64 = 8;
+/// While new writes wait for a pass, its rests are this many times shorter. A follower gets entries
+/// all the same, and they must not outrun it.
+const HASTE: u32 = 8;
 
 pub(crate) struct Guard {
     gauge: Gauge,
     reader: Arc<MemReader>,
-    /// The size of the entries since the last check.
-    unchecked_bytes: u64,
-    pub(super) pauses_left: u32,
-    /// The regions that the current pass has yet to finish.
-    unpacked: Vec<(RegionId, RepackCursor)>,
-    /// How much the pass has to cover before the next entry.
-    owed_bytes: u64,
-    /// The gaps at the start of the last pass, unless a view or many writes have disturbed it.
-    gaps_before: Option<u64>,
+    /// The most that a follower receives while its entries wait.
+    backlog_bytes: u64,
+    looked: Instant,
+    pub(super) patience: u32,
+    pass: Option<Pass>,
+    pub(super) rests_until: Instant,
+}
+
+struct Pass {
+    /// The regions that it has yet to finish.
+    regions: VecDeque<(RegionId, RepackCursor)>,
+    /// The gaps at its start. `None` once it has met a view, whose old values keep pages in use.
+    gaps: Option<u64>,
+    /// What its own slices have freed, so that writes in between don't change the verdict.
+    freed: i64,
 }
 
 impl fmt::Debug for Guard {
@@ -55,139 +56,134 @@ impl fmt::Debug for Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(gauge: Gauge, engine: &MemEngine) -> Guard {
-        Guard {
-            reader: gauge.heap.add(engine.reader()),
-            gauge,
-            unchecked_bytes: 0,
-            pauses_left: PAUSES_MAX,
-            unpacked: Vec::new(),
-            owed_bytes: 0,
-            gaps_before: None,
-        }
+    pub(crate) fn new(gauge: Gauge, engine: &MemEngine, backlog_bytes: u64) -> Guard {
+        let (reader, looked) = (gauge.heap.add(engine.reader()), Instant::now());
+        let (patience, rests_until) = (PATIENCE, looked);
+        Guard { gauge, reader, backlog_bytes, looked, patience, pass: None, rests_until }
     }
 
-    /// Checks the memory at a tick. `hurry` must end the pauses of the checkpoint.
-    pub(crate) fn tick(&mut self, engine: &mut MemEngine, hurry: &dyn Fn()) {
-        let usage = self.gauge.usage();
-        if self.pauses_left > 0 || usage.holder.is_none() {
-            self.pauses_left = PAUSES_MAX;
-        }
-        if usage.is_tight() {
-            hurry();
-        }
-        self.repack(engine, &usage, TICK_BYTES);
+    /// Returns how far the memory is below the limit.
+    pub(crate) fn room(&self) -> u64 {
+        self.gauge.max.saturating_sub(self.gauge.footprint())
     }
 
-    /// Counts an entry, and returns whether to call [`Guard::check`] after it. During a view, a small
-    /// write can copy a hundred times its size, so ticks are too far apart.
-    #[inline]
-    pub(crate) fn is_due(&mut self, bytes: u64) -> bool {
-        self.unchecked_bytes += bytes;
-        self.unchecked_bytes >= (self.gauge.max / 4096).max(16 << 10)
-    }
-
-    /// Checks the memory between two entries of a region.
-    pub(crate) fn check(
-        &mut self,
-        engine: &mut MemEngine,
-        (region, is_follower): (RegionId, bool),
-        hurry: &dyn Fn(),
-    ) {
-        let bytes = std::mem::take(&mut self.unchecked_bytes);
-        if self.gauge.footprint() > self.gauge.max / 8 * 7 {
-            let usage = self.await_views((region, is_follower), 0, hurry);
-            self.repack(engine, &usage, REPACK_FACTOR * bytes);
+    /// Looks at the memory at a tick. `hurry` must end the pauses of the checkpoint. Returns whether
+    /// a pass is running, which a new checkpoint would hold up.
+    pub(crate) fn tick(&mut self, engine: &mut MemEngine, hurry: &dyn Fn()) -> bool {
+        let usage = self.await_views(None, 0, hurry);
+        if self.patience > 0 || usage.holder.is_none() {
+            self.patience = PATIENCE;
         }
-        self.gaps_before = None;
+        self.close_gaps(engine, &usage);
+        self.pass.is_some() && usage.holder.is_none()
     }
 
-    /// Blocks until the views can hold `more` bytes, or there is none to wait for.
+    /// Looks at the memory before an entry of a region, unless it has just done so.
+    pub(crate) fn check(&mut self, engine: &mut MemEngine, of: (RegionId, bool), hurry: &dyn Fn()) {
+        if self.looked.elapsed() < LOOK {
+            return;
+        }
+        // No rule applies with more room than this, which saves the locks of a full reading.
+        if self.room() <= self.backlog_bytes {
+            let usage = self.await_views(Some(of), 0, hurry);
+            self.close_gaps(engine, &usage);
+        }
+        self.looked = Instant::now();
+    }
+
+    /// Hurries or ends views. Given an entry, it also blocks until they can hold `more` bytes.
+    /// `entry` has its region, and whether this store is a follower there.
     pub(crate) fn await_views(
         &mut self,
-        (region, is_follower): (RegionId, bool),
+        entry: Option<(RegionId, bool)>,
         more: u64,
         hurry: &dyn Fn(),
     ) -> Usage {
+        let (region, is_follower) = entry.map_or((None, false), |(id, it)| (Some(id), it));
         loop {
             let mut views = self.reader.views();
-            if !views.is_empty() {
+            if entry.is_some() && !views.is_empty() {
                 (self.gauge.refresh)();
             }
-            let usage = self.gauge.usage();
-            let usage = Usage { used: usage.used + more, held: usage.held + more, ..usage };
+            let mut usage = self.gauge.usage();
+            for bytes in [&mut usage.used, &mut usage.grown, &mut usage.held] {
+                *bytes += more;
+            }
             if usage.is_tight() {
                 hurry();
             }
 
-            views.retain(|view| is_checkpoint(view) || view.region == region);
-            if views.is_empty() || !usage.must_pause(is_follower) {
-                return usage;
+            views.retain(|view| view.holder == Checkpoint || Some(view.region) == region);
+            let ended = views.extract_if(.., |view| usage.must_revoke(view.holder, is_follower));
+            if let Some(holder) = ended.inspect(|view| view.revoke()).map(|view| view.holder).max()
+            {
+                log::warn!("gave up {holder}, because memory is short");
             }
 
-            if is_follower && usage.emergency().is_some() {
-                views.iter().filter(|view| !is_checkpoint(view)).for_each(|view| view.revoke());
+            let backlog = if is_follower { self.backlog_bytes } else { 0 };
+            if entry.is_none() || views.is_empty() || !usage.must_pause(backlog) {
+                return usage;
             }
-            if !views.iter().any(is_checkpoint) {
-                let Some(left) = self.pauses_left.checked_sub(1) else { return usage };
-                self.pauses_left = left;
+            if views.into_iter().all(|view| view.holder != Checkpoint) {
+                let Some(left) = self.patience.checked_sub(1) else { return usage };
+                self.patience = left;
             }
-            drop(views);
-            thread::sleep(PAUSE);
+            thread::sleep(LOOK);
         }
     }
 
-    /// Continues the current pass for about `bytes`, or begins one if that is needed.
-    fn repack(&mut self, engine: &mut MemEngine, usage: &Usage, bytes: u64) {
-        if self.unpacked.is_empty() && usage.needs_repacking() {
-            // If a whole pass has changed nothing, the gaps aren't between the values.
-            if self
-                .gaps_before
-                .take()
-                .is_some_and(|gaps| gaps.abs_diff(usage.gaps) < usage.max / 64)
-            {
-                self.gauge.heap.state.lock().lasting_gaps = usage.gaps;
-                return;
-            }
-
+    /// Runs a slice of the current pass, or of a new one if that is needed.
+    fn close_gaps(&mut self, engine: &mut MemEngine, usage: &Usage) {
+        if self.pass.is_none() && usage.has_gaps_to_close() {
             let regions = engine.read(|state| state.regions());
-            self.unpacked.extend(regions.iter().map(|it| (it.region.id, RepackCursor::default())));
-            (self.gaps_before, self.owed_bytes) = (Some(usage.gaps), 0);
+            let regions = regions.iter().map(|it| (it.region.id, <_>::default())).collect();
+            self.pass = Some(Pass { regions, gaps: Some(usage.gaps), freed: 0 });
         }
-        if usage.holder.is_some() || !usage.needs_repacking() {
-            self.gaps_before = None;
-        }
+        let began = Instant::now();
+        let Some(pass) = self.pass.as_mut().filter(|_| began >= self.rests_until) else { return };
 
-        // The pass would skip what a checkpoint shares, and that ends soon.
-        if self.unpacked.is_empty() || self.reader.views().iter().any(is_checkpoint) {
-            return;
-        }
+        let Gauge { heap, refresh, .. } = &self.gauge;
+        let gaps = || {
+            refresh();
+            (heap.gaps)().cast_signed()
+        };
+        pass.freed += gaps();
+        while pass.step(engine, heap.large_bytes()) && began.elapsed() < SLICE {}
+        pass.freed -= gaps();
+        let haste = if usage.waits_for_gaps() { HASTE } else { 1 };
+        self.rests_until = Instant::now() + began.elapsed().max(SLICE) / haste;
 
-        self.owed_bytes += bytes;
-        while self.owed_bytes >= STEP_BYTES
-            && let Some((region, cursor)) = self.unpacked.last_mut()
+        if let Some(Pass { gaps: Some(gaps), freed, .. }) =
+            self.pass.take_if(|pass| pass.regions.is_empty())
+            && usage.is_futile(freed.try_into().unwrap_or(0))
         {
-            // An allocator gives a thread the memory that it has freed last, wherever that is. A
-            // new thread has none, and returns its own when it ends.
-            let mut step = || engine.repack(*region, cursor, STEP_BYTES);
-            let apart = thread::scope(|scope| {
-                thread::Builder::new()
-                    .name("repack".into())
-                    .spawn_scoped(scope, &mut step)
-                    .ok()?
-                    .join()
-                    .ok()
-            });
-
-            let done = apart.unwrap_or_else(step);
-            self.owed_bytes -= done.max(STEP_BYTES / 8);
-            if done < STEP_BYTES {
-                self.unpacked.pop();
-            }
+            heap.state.lock().lasting_gaps = gaps;
         }
     }
 }
 
-fn is_checkpoint(view: &Arc<DrainingView>) -> bool {
-    view.holder == MemoryHolder::Checkpoint
+impl Pass {
+    /// Copies the next values, and returns whether it can go on.
+    fn step(&mut self, engine: &mut MemEngine, large_bytes: usize) -> bool {
+        let Some((region, cursor)) = self.regions.front_mut() else { return false };
+
+        // An allocator gives a thread the memory that it has freed last, wherever that is. A new
+        // thread has none, and returns its own when it ends.
+        let mut step = || engine.repack(*region, cursor, large_bytes);
+        let apart = thread::scope(|scope| {
+            let thread = thread::Builder::new().name("repack".into());
+            thread.spawn_scoped(scope, &mut step).ok()?.join().ok()
+        });
+
+        let outcome = apart.unwrap_or_else(step);
+        match outcome {
+            Repacked::Some => {}
+            Repacked::All => _ = self.regions.pop_front(),
+            Repacked::Shared => {
+                self.gaps.take_if(|_| !engine.reader().views().is_empty());
+                self.regions.rotate_left(1);
+            }
+        }
+        outcome != Repacked::Shared
+    }
 }

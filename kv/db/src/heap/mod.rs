@@ -1,17 +1,25 @@
 //! Keeps the memory of a process within a third above its limit.
 //!
-//! Only the data makes a store full. Two other things take memory for a while:
+//! Only the data makes a store full. Two other things take memory for a while, each under one rule:
 //!
-//! - A *view*, such as that of a checkpoint, holds the values and tree nodes that writes replace.
-//! - Deletes leave *gaps* in the allocator's pages, which only serve values of the same size.
+//! 1. A *view*, such as that of a checkpoint, holds the values and tree nodes that writes replace,
+//!    until its reader has passed them. **Entries only wait while views hold much.**
+//! 2. Deletes leave *gaps* in the allocator's pages, which only serve values of the same size. A
+//!    *pass* closes them in the background. **Only new writes wait for it, and only if it helps.**
 //!
-//! | file | job |
-//! |---|---|
-//! | this one | tells the data, the views and the gaps apart |
-//! | [`usage`] | the rules: at which mark a store does what |
-//! | [`guard`] | carries them out between entries: waits for views, and closes gaps |
+//! | what waits | for views | for gaps |
+//! |---|---|---|
+//! | a write that may add data | at a tenth over the limit, or if keys added meanwhile may have filled the store | at a tenth over the limit |
+//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | never |
+//! | a read | only through an entry that it must see | never |
 //!
-//! The leader applies the same rules to new writes, see [`crate::machine::admission`].
+//! These thresholds for views don't count gaps. The *last resort* counts both, and begins at a seventh
+//! over the limit. If views hold a tenth then, entries and all writes but deletes wait for them. A pass
+//! can't move what a view shares, so if it needs to, new writes wait for the view too. In both cases,
+//! the store may [end the view](Usage::must_revoke) instead.
+//!
+//! This file measures, [`usage`] decides, and [`guard`] acts between entries. The leader judges new
+//! writes in [`crate::machine::admission`].
 
 pub(crate) mod guard;
 pub(crate) mod usage;
@@ -29,6 +37,7 @@ use crate::engine::MemReader;
 #[derive(Debug)]
 pub struct Heap {
     gaps: fn() -> u64,
+    page_bytes: fn() -> usize,
     state: Mutex<HeapState>,
 }
 
@@ -49,15 +58,15 @@ struct HeapState {
 
 impl Default for Heap {
     fn default() -> Heap {
-        Heap::new(|| 0)
+        Heap::new(|| 0, || 0)
     }
 }
 
 impl Heap {
-    /// Takes a function that returns the free bytes in the allocator's partly used pages.
+    /// Takes functions that return the free bytes in the allocator's partly used pages, and the size of a page.
     #[must_use]
-    pub fn new(gaps: fn() -> u64) -> Heap {
-        Heap { gaps, state: Mutex::default() }
+    pub fn new(gaps: fn() -> u64, page_bytes: fn() -> usize) -> Heap {
+        Heap { gaps, page_bytes, state: Mutex::default() }
     }
 
     /// Counts the data and the views of an engine, until the result is dropped.
@@ -67,6 +76,25 @@ impl Heap {
         engines.retain(|engine| engine.strong_count() > 0);
         engines.push(Arc::downgrade(&engine));
         engine
+    }
+
+    /// Returns the size from which a value has pages of its own, and so leaves no gap.
+    fn large_bytes(&self) -> usize {
+        4 * (self.page_bytes)()
+    }
+}
+
+impl HeapState {
+    /// Compares a reading with the earlier ones. `live` is the size of the data.
+    fn compare(&mut self, now: Usage, live: u64) -> Usage {
+        let overhead = now.used.saturating_sub(live);
+        if now.holder.is_none() || overhead < self.overhead_bytes {
+            (self.base_bytes, self.overhead_bytes) = (live, overhead);
+        }
+        self.lasting_gaps = self.lasting_gaps.min(now.gaps);
+
+        let (grown, added) = (overhead - self.overhead_bytes, live.saturating_sub(self.base_bytes));
+        Usage { grown, added, lasting_gaps: self.lasting_gaps, ..now }
     }
 }
 
@@ -88,39 +116,22 @@ impl Gauge {
     /// Measures the memory. Call this regularly, since it needs a reading from before each view.
     pub(crate) fn usage(&self) -> Usage {
         let mut state = self.heap.state.lock();
-        let (mut live, mut holder) = (0, None);
+        let (mut live, mut now) = (0, Usage { max: self.max, ..Usage::default() });
         for engine in state.engines.iter().filter_map(Weak::upgrade) {
             let memory = engine.memory();
             let draining = engine.views().iter().map(|view| view.holder).max();
+            let other = (memory.snapshots > 0).then_some(MemoryHolder::Snapshot);
+            now.holder = now.holder.max(draining.or(other));
+            now.held += engine.held_bytes();
             live += memory.live_bytes;
-            holder =
-                holder.max(draining.or((memory.snapshots > 0).then_some(MemoryHolder::Snapshot)));
         }
 
         // A reading from before a delete, or from before the end of a view, would look like data.
-        let (last_live, last_holder) = std::mem::replace(&mut state.last, (live, holder));
-        if live < last_live || holder < last_holder {
+        let (last_live, last_holder) = std::mem::replace(&mut state.last, (live, now.holder));
+        if live < last_live || now.holder < last_holder {
             (self.refresh)();
         }
-
-        // The allocator can't say what a view holds. So that is whatever has grown, other than the data.
-        let used = (self.used)();
-        let overhead = used.saturating_sub(live);
-        if holder.is_none() || overhead < state.overhead_bytes {
-            (state.base_bytes, state.overhead_bytes) = (live, overhead);
-        }
-
-        let gaps = (self.heap.gaps)();
-        state.lasting_gaps = state.lasting_gaps.min(gaps);
-        Usage {
-            max: self.max,
-            used,
-            gaps,
-            lasting_gaps: state.lasting_gaps,
-            holder,
-            held: overhead - state.overhead_bytes,
-            added: live.saturating_sub(state.base_bytes),
-        }
+        state.compare(Usage { used: (self.used)(), gaps: (self.heap.gaps)(), ..now }, live)
     }
 }
 

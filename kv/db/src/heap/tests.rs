@@ -1,6 +1,9 @@
 //! Tests the rules on a real engine, with an allocator whose figures the test sets.
 
+mod histories;
+
 use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use raft::LogId;
 use raftstore::snapshot::SnapshotSource;
@@ -16,7 +19,7 @@ use crate::persist::snapshot::RegionSnapshot;
 
 const ID: RegionId = RegionId::FIRST;
 const MIB: u64 = 1 << 20;
-const KEYS: u32 = 6000;
+const KEYS: u32 = 12_000;
 
 thread_local! {
     /// The used memory and the gaps, in MiB. The limit is 100.
@@ -28,7 +31,7 @@ fn gauge(heap: &Arc<Heap>) -> Gauge {
     Gauge { max: 100 * MIB, used, refresh: || {}, heap: Arc::clone(heap) }
 }
 
-/// Returns an engine with 6 MiB of data, and its guard after the first tick.
+/// Returns an engine with 12 MiB of data, and its guard after the first tick.
 fn store(heap: &Arc<Heap>) -> (MemEngine, Guard) {
     let mut engine = MemEngine::new();
     let region = Region::first(&[StoreId(1)]).into();
@@ -36,13 +39,13 @@ fn store(heap: &Arc<Heap>) -> (MemEngine, Guard) {
     put(&mut engine, 0..KEYS);
 
     ALLOCATOR.set((90, 0));
-    let mut guard = Guard::new(gauge(heap), &engine);
+    let mut guard = Guard::new(gauge(heap), &engine, 9 * MIB);
     guard.tick(&mut engine, &|| panic!("there is no hurry"));
     (engine, guard)
 }
 
 fn heap() -> Arc<Heap> {
-    Arc::new(Heap::new(|| ALLOCATOR.get().1 * MIB))
+    Arc::new(Heap::new(|| ALLOCATOR.get().1 * MIB, || 4096))
 }
 
 fn put(engine: &mut MemEngine, keys: std::ops::Range<u32>) {
@@ -67,7 +70,8 @@ fn only_the_data_makes_a_store_full() {
         (true, 11_000, (105, 0), Some(Error::OutOfMemory)),
         (false, 0, (60, 56), None),
         (false, 0, (60, 57), held(Fragmentation)),
-        (true, 0, (95, 25), held(Fragmentation)),
+        (true, 0, (95, 25), None),
+        (true, 0, (95, 26), held(Backup)),
     ] {
         // The view belongs to another store of the same process.
         let heap = heap();
@@ -81,59 +85,125 @@ fn only_the_data_makes_a_store_full() {
 }
 
 #[test]
-fn entries_wait_for_a_checkpoint_and_only_a_follower_revokes_another_view() {
-    for (holder, is_follower, used, looks, is_revoked) in [
-        (Checkpoint, false, 112, 1, false),
-        (Checkpoint, false, 113, 10, false),
-        (Checkpoint, true, 104, 10, false),
-        (Checkpoint, true, 130, 10, false),
-        (Backup, false, 130, 4, false),
-        (Backup, true, 114, 4, false),
-        (Backup, true, 115, 2, true),
+fn entries_only_wait_for_a_view_that_holds_much() {
+    for (holder, is_follower, overwritten, allocator, looks, is_revoked) in [
+        (Checkpoint, false, KEYS, (112, 0), 1, false),
+        (Checkpoint, false, KEYS, (113, 0), 10, false),
+        (Checkpoint, true, KEYS, (104, 0), 10, false),
+        (Checkpoint, true, KEYS, (130, 0), 10, false),
+        (Backup, false, KEYS, (130, 0), 4, false),
+        (Backup, true, KEYS, (114, 0), 4, false),
+        (Backup, true, KEYS, (115, 0), 1, true),
+        // The memory has gone to clients' buffers.
+        (Checkpoint, true, 1000, (130, 0), 1, false),
+        (Backup, true, 1000, (130, 0), 1, false),
+        // It has gone to gaps.
+        (Checkpoint, true, KEYS, (102, 18), 1, false),
+        (Backup, false, KEYS, (105, 16), 4, false),
+        (Checkpoint, true, 0, (90, 31), 1, true),
+        (Checkpoint, false, 0, (90, 31), 1, true),
+        (Backup, true, 0, (90, 31), 1, true),
+        (Backup, false, 0, (90, 31), 1, false),
     ] {
         let (mut engine, mut guard) = store(&heap());
         let view = engine.snapshot().draining(ID, holder);
-        guard.pauses_left = 3;
-        ALLOCATOR.set((used, 0));
+        put(&mut engine, 0..overwritten);
+        guard.patience = 3;
+        ALLOCATOR.set(allocator);
 
         // At the tenth look, the view has released enough.
         let looked = Cell::new(0);
-        guard.check(&mut engine, (ID, is_follower), &|| {
+        guard.await_views(Some((ID, is_follower)), 0, &|| {
             if looked.replace(looked.get() + 1) == 8 {
                 ALLOCATOR.set((102, 0));
             }
         });
-        assert_eq!((looked.get(), view.next_piece(Cf::Default).is_err()), (looks, is_revoked));
+        let seen = (looked.get(), view.next_piece(Cf::Default).is_err());
+        assert_eq!(seen, (looks, is_revoked), "{holder}, {is_follower}, {allocator:?}");
     }
 }
 
 #[test]
-fn values_are_copied_a_part_at_a_time_and_only_while_that_may_help() {
+fn a_follower_goes_on_once_its_checkpoint_has_released_enough_despite_its_backlog() {
+    let (mut engine, mut guard) = store(&heap());
+    let view = engine.snapshot().draining(ID, Checkpoint);
+    put(&mut engine, 0..KEYS);
+    ALLOCATOR.set((113, 0));
+
+    guard.await_views(Some((ID, true)), 0, &|| {
+        assert!(view.next_piece(Cf::Default).unwrap().is_some());
+    });
+    assert!((9 * MIB..=10 * MIB).contains(&engine.reader().held_bytes()));
+}
+
+/// Ticks without rests for as long as a pass runs. Returns whether the first and the last value moved.
+fn run_pass(engine: &mut MemEngine, guard: &mut Guard, allocator: (u64, u64)) -> [bool; 2] {
+    let places = |engine: &MemEngine| [0, KEYS - 1].map(|key| value(engine, key).as_ptr());
+    let old = places(engine);
+    ALLOCATOR.set(allocator);
+    guard.rests_until = Instant::now();
+    while guard.tick(engine, &|| {}) {
+        guard.rests_until = Instant::now();
+    }
+    [0, 1].map(|at| places(engine)[at] != old[at])
+}
+
+#[test]
+fn values_are_only_copied_while_that_may_help() {
     let heap = heap();
     let (mut engine, mut guard) = store(&heap);
     let hash = |engine: &MemEngine| RegionSnapshot::of(&engine.reader(), ID).unwrap().state_hash();
     let before = hash(&engine);
 
-    let mut moved = |engine: &mut MemEngine, allocator| {
-        let places = |engine: &MemEngine| [0, KEYS - 1].map(|key| value(engine, key).as_ptr());
-        let old = places(engine);
-        ALLOCATOR.set(allocator);
-        guard.tick(engine, &|| {});
-        [0, 1].map(|at| places(engine)[at] != old[at])
-    };
+    let mut moved = |engine: &mut MemEngine, allocator| run_pass(engine, &mut guard, allocator);
     assert_eq!(moved(&mut engine, (40, 60)), [false, false], "the gaps do no harm yet");
-    assert_eq!(moved(&mut engine, (50, 60)), [true, false]);
-    assert_eq!(moved(&mut engine, (50, 60)), [false, true]);
+    assert_eq!(moved(&mut engine, (50, 60)), [true, true]);
     assert_eq!(moved(&mut engine, (50, 60)), [false, false], "the pass hasn't helped");
     ALLOCATOR.set((99, 60));
     assert_eq!(gauge(&heap).usage().shortage(), None, "so no write waits for another");
 
-    let shared = engine.snapshot();
+    let view = engine.snapshot().draining(ID, Backup);
+    engine.write(ID, LogId::new(1, 1), |batch| {
+        // This copies all leaves, so that the view only shares the values.
+        for key in (0..KEYS).map(|key| [&key.to_be_bytes()[..], b"+"].concat()) {
+            assert!(!batch.put(Cf::Default, &key, b"") && batch.delete(Cf::Default, &key));
+        }
+    });
     assert_eq!(moved(&mut engine, (99, 65)), [false, false], "a copy would free nothing");
-    drop(shared);
-    assert_eq!(moved(&mut engine, (99, 65)), [false, true]);
-    assert_eq!(moved(&mut engine, (99, 65)), [true, false], "the last pass has skipped this");
+    drop(view);
+    assert_eq!(moved(&mut engine, (99, 65)), [true, true]);
+    assert_eq!(moved(&mut engine, (99, 65)), [true, true], "the view has spoilt the last verdict");
+    assert_eq!(moved(&mut engine, (99, 65)), [false, false]);
     assert_eq!(hash(&engine), before);
+}
+
+#[test]
+fn ticks_that_have_piled_up_find_the_pass_at_rest() {
+    let (mut engine, mut guard) = store(&heap());
+    ALLOCATOR.set((50, 60));
+    guard.rests_until = Instant::now();
+    let began = Instant::now();
+    guard.tick(&mut engine, &|| {});
+    assert!(guard.rests_until >= began + Duration::from_millis(15));
+
+    // These gaps need another pass, if the first has already ended.
+    ALLOCATOR.set((99, 80));
+    guard.rests_until += Duration::from_secs(3600);
+    let places =
+        |engine: &MemEngine| Vec::from_iter((0..KEYS).map(|it| value(engine, it).as_ptr()));
+    let old = places(&engine);
+    assert!((0..100).all(|_| guard.tick(&mut engine, &|| {})) && places(&engine) == old);
+}
+
+#[test]
+fn a_value_is_copied_if_it_shares_the_allocators_pages() {
+    let sizes: [(fn() -> usize, _); 2] = [(|| 4 << 10, false), (|| 64 << 10, true)];
+    for (page_bytes, is_copied) in sizes {
+        let (mut engine, mut guard) =
+            store(&Arc::new(Heap::new(|| ALLOCATOR.get().1 * MIB, page_bytes)));
+        engine.write(ID, LogId::new(1, 2), |to| to.put(Cf::Default, &[0; 4], &[0; 200_000]));
+        assert_eq!(run_pass(&mut engine, &mut guard, (50, 60)), [is_copied, true]);
+    }
 }
 
 #[test]

@@ -1,45 +1,52 @@
-//! Decides what a store does about its memory.
-//!
-//! The *load* is the memory in use, plus the gaps beyond those that any heap has.
-//!
-//! | above the limit | the store |
-//! |---|---|
-//! | the data | refuses writes that add more |
-//! | the load | writes its checkpoint without pauses, and closes large gaps |
-//! | the load, by 1/10 | makes new writes wait |
-//! | the load, by 1/8 | stops applying entries until its views have released enough. A follower stops earlier |
-//! | the load, by 1/7 | makes all writes but deletes wait. A follower revokes its views instead |
-//!
-//! The rest of the extra third is for ordinary gaps, the allocator's own tables, and writes in flight.
+//! Decides who waits for memory. Each rule is a pure function of one reading.
 
 use crate::command::answer::{Error, MemoryHolder};
 
-/// Even a small heap has a partly used page for each size.
-const GAP_BYTES_MIN: u64 = 4 << 20;
+// These are fractions, normally of the limit: 10 stands for a tenth.
 
-/// While a follower pauses, it receives up to this much log, or 3/32 of its limit.
-const BACKLOG_BYTES_MAX: u64 = 80 << 20;
+/// Views may take this much without delaying anything, and so may gaps. It exceeds what a view holds
+/// of a tree's nodes, unless the values are small.
+const SPARE: u64 = 10;
+
+/// Entries wait at this excess. It is beyond [`SPARE`], so a leader has stopped taking writes by then.
+const PAUSE: u64 = 8;
+
+/// The last resort begins at this excess. The rest of the extra third is for ordinary gaps, the
+/// allocator's own tables, and writes in flight.
+const LAST: u64 = 7;
+
+/// Closing less than this isn't worth a pass over all values.
+const FEW_GAPS: u64 = 32;
+
+/// Any heap has this many gaps. Even a small one has a partly used page for each size.
+const ORDINARY_GAPS: u64 = 16;
+const ORDINARY_GAP_BYTES_MIN: u64 = 4 << 20;
+
+/// New keys take more than their size, by up to this fraction of it.
+const KEY_OVERHEAD: u64 = 2;
 
 /// A reading of the memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) max: u64,
     pub(crate) used: u64,
-    pub(crate) gaps: u64,
-    /// The gaps that repacking has failed to close, so that waiting for them is of no use.
-    pub(crate) lasting_gaps: u64,
+    pub(super) gaps: u64,
+    /// The gaps that a pass has failed to close, so that waiting for them is of no use.
+    pub(super) lasting_gaps: u64,
     /// The owner of a view, if there is any.
-    pub(crate) holder: Option<MemoryHolder>,
-    /// An estimate of the part of `used` that only views hold.
-    pub(crate) held: u64,
-    /// How much the data has grown during those views.
-    pub(crate) added: u64,
+    pub(super) holder: Option<MemoryHolder>,
+    /// What all views together hold, as the engine counts it. That leaves out the allocator's rounding.
+    pub(super) held: u64,
+    /// How much `used` has grown during the views, apart from the data. That includes buffers.
+    pub(super) grown: u64,
+    /// How much the data has grown during the views.
+    pub(super) added: u64,
 }
 
 impl Usage {
     /// Returns what would be in use without any view.
     pub(crate) fn lasting(&self) -> u64 {
-        self.used - self.held
+        self.used - self.grown
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -48,49 +55,80 @@ impl Usage {
 
     /// Returns why a write that adds data can't be taken now.
     pub(crate) fn shortage(&self) -> Option<Error> {
-        if self.is_full() {
+        // `grown` is too small if buffers were freed during the view.
+        if self.is_full() && self.used.saturating_sub(self.held) > self.max {
             return Some(Error::OutOfMemory);
         }
 
-        // The overhead of new keys looks like memory of the view. Only its end shows whether they fit.
-        let may_be_full = self.used.min(self.lasting() + self.added / 2) > self.max;
-        let holder = self.holder.filter(|_| self.held >= self.excess_gaps());
-        (may_be_full || self.excess() > self.max / 10)
-            .then(|| Error::MemoryHeld(holder.unwrap_or(MemoryHolder::Fragmentation)))
+        // The overhead of new keys is part of `grown`. Only the end of the view shows whether they fit.
+        let may_be_full = self.used.min(self.lasting() + self.added / KEY_OVERHEAD) > self.max;
+        let waits = may_be_full
+            || self.exceeds(self.used, SPARE)
+            || self.waits_for_gaps()
+            || self.is_stuck_behind_views();
+        waits.then(|| Error::MemoryHeld(self.holder.unwrap_or(MemoryHolder::Fragmentation)))
+    }
+
+    /// Returns whether new writes wait for a pass, which no view holds up.
+    pub(super) fn waits_for_gaps(&self) -> bool {
+        self.holder.is_none() && self.has_gaps_to_close() && self.exceeds(self.load(), SPARE)
     }
 
     /// Returns why not even a write that adds no data can be taken: a view would keep the old value.
     pub(crate) fn emergency(&self) -> Option<Error> {
-        self.holder
-            .filter(|_| self.excess() > self.max / 7 && self.passing() > self.max / 8)
-            .map(Error::MemoryHeld)
+        let is_urgent = self.views_hold_much() && self.exceeds(self.load(), LAST);
+        self.holder.filter(|_| is_urgent).map(Error::MemoryHeld)
     }
 
-    pub(crate) fn is_tight(&self) -> bool {
-        self.excess() > 0
+    /// Returns whether entries must wait for the views, if `backlog` bytes of them may arrive meanwhile.
+    pub(super) fn must_pause(&self, backlog: u64) -> bool {
+        self.views_hold_much()
+            && (self.exceeds(self.used + backlog, PAUSE) || self.exceeds(self.load(), LAST))
     }
 
-    pub(crate) fn needs_repacking(&self) -> bool {
-        self.is_tight() && self.excess_gaps() > self.max / 32
+    /// Returns whether to end a view. A leader lets writes wait for a backup or a snapshot instead.
+    /// A checkpoint has to be repeated, so it only gives way to gaps, and only if no other view remains.
+    pub(super) fn must_revoke(&self, holder: MemoryHolder, is_follower: bool) -> bool {
+        match holder {
+            MemoryHolder::Checkpoint => self.is_stuck_behind_views() && self.holder == Some(holder),
+            _ => is_follower && (self.is_stuck_behind_views() || self.emergency().is_some()),
+        }
     }
 
-    /// Returns whether entries must wait for the views. That doesn't help if the data is to blame.
-    pub(crate) fn must_pause(&self, is_follower: bool) -> bool {
-        let backlog = if is_follower { BACKLOG_BYTES_MAX.min(self.max / 32 * 3) } else { 0 };
-        self.excess() > self.max / 8 - backlog && self.passing() > self.max / 32
+    /// Returns whether a checkpoint should do without its pauses.
+    pub(super) fn is_tight(&self) -> bool {
+        self.load() > self.max
     }
 
-    /// Returns the part of the load that isn't lasting.
-    fn passing(&self) -> u64 {
-        self.held + self.excess_gaps()
+    pub(super) fn has_gaps_to_close(&self) -> bool {
+        self.is_tight() && self.excess_gaps() > self.max / FEW_GAPS
     }
 
-    /// Returns by how much the load exceeds the limit.
-    fn excess(&self) -> u64 {
-        self.used.saturating_add(self.excess_gaps()).saturating_sub(self.max)
+    /// Returns whether a pass that has freed this much shows that the gaps aren't between the values.
+    pub(super) fn is_futile(&self, freed: u64) -> bool {
+        freed < self.max / FEW_GAPS
+    }
+
+    fn views_hold_much(&self) -> bool {
+        self.held.min(self.grown) > self.max / SPARE
+    }
+
+    /// Returns whether the gaps endanger the bound, and views keep them from being closed.
+    fn is_stuck_behind_views(&self) -> bool {
+        self.has_gaps_to_close() && self.exceeds(self.load(), LAST) && !self.is_full()
+    }
+
+    fn exceeds(&self, bytes: u64, fraction: u64) -> bool {
+        bytes.saturating_sub(self.max) > self.max / fraction
+    }
+
+    /// Returns the memory in use, plus the gaps that a pass might close.
+    fn load(&self) -> u64 {
+        self.used.saturating_add(self.excess_gaps())
     }
 
     fn excess_gaps(&self) -> u64 {
-        self.gaps.saturating_sub((self.max / 16).max(GAP_BYTES_MIN).max(self.lasting_gaps))
+        let ordinary = (self.max / ORDINARY_GAPS).max(ORDINARY_GAP_BYTES_MIN);
+        self.gaps.saturating_sub(ordinary.max(self.lasting_gaps))
     }
 }

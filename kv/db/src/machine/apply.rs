@@ -4,8 +4,8 @@
 //! Every replica applies every entry in the order of the log, and must reach the same result (§5.3).
 //! Only the store that proposed the entry has a callback for it, even if it no longer leads.
 //!
-//! Applying only changes memory, and the answer waits for neither a disk nor another replica. After
-//! a crash, the store loads its last checkpoint, and applies the later entries again.
+//! Applying only changes memory, so the answer waits for no disk, unless a checkpoint holds too much
+//! memory. After a crash, the store loads its last checkpoint, and applies the later entries again.
 //!
 //! A first reading can skip transactions across regions and repairs, which have files of their own.
 //! Redis's `WATCH` needs no step here: writing a key calls `watches::on_write`, in `execute/write.rs`.

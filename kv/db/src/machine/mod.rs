@@ -230,9 +230,10 @@ impl KvMachine {
         keeper.try_for_each(|keeper| keeper.change_founders(&mut self.engine, founders))
     }
 
-    /// Keeps views and gaps from taking the memory far beyond the limit.
-    pub(crate) fn limit_memory(&mut self, gauge: Gauge) {
-        self.guard = Some(Guard::new(gauge, &self.engine));
+    /// Keeps views and gaps from taking the memory far beyond the limit. A follower holds up to
+    /// `backlog_bytes` of entries that it has yet to apply.
+    pub(crate) fn limit_memory(&mut self, gauge: Gauge, backlog_bytes: u64) {
+        self.guard = Some(Guard::new(gauge, &self.engine, backlog_bytes));
     }
 
     /// Tells the leader's service about a run of writes, since it only looks for expired keys once per second.
@@ -243,9 +244,17 @@ impl KvMachine {
             return;
         }
 
-        group.unswept_bytes = 0;
         let is_leader = entries.last().is_some_and(|last| last.term == group.proposed_term);
-        if is_leader && self.engine.read(|state| state.content().data(region).expiring() > 0) {
+        let expired = self.engine.read(|state| {
+            let (RegionState { time, .. }, data) = state.content().find(region)?;
+            (is_leader && data.expiring() > 0).then(|| data.count_expired(*time))
+        });
+        let Some(expired) = expired else { return group.unswept_bytes = 0 };
+
+        // A sweep costs a sync, so it must either delete many keys, or free memory that is needed.
+        let room = self.guard.as_ref().map_or(u64::MAX, Guard::room);
+        if expired >= SWEEP_KEYS_MIN || group.unswept_bytes > room / SWEEPS_PER_ROOM {
+            group.unswept_bytes = 0;
             self.shared.tell(|listener| listener.on_writes(region));
         }
     }
@@ -324,6 +333,12 @@ impl KvMachine {
 
 /// A leader looks for expired keys after this much log.
 const SWEEP_BYTES: u64 = 64 << 10;
+
+/// With this many expired keys for each sweep, a lone writer pays 1 % more syncs.
+const SWEEP_KEYS_MIN: u64 = 100;
+
+/// With fewer, a leader sweeps each time the log has grown by this fraction of the free memory.
+const SWEEPS_PER_ROOM: u64 = 4;
 
 impl Machine for KvMachine {
     const IS_COMPARABLE: bool = true;
@@ -404,7 +419,9 @@ impl Machine for KvMachine {
 
         let mut news = News::default();
         let mut ahead = self.engine.needs_prefetch(region).then(|| entries.iter().peekable());
-        for entry in entries.iter() {
+        // During a view, even a small entry may copy much.
+        let has_views = entries.len() > 1 && self.engine.memory().snapshots > 0;
+        for (number, entry) in entries.iter().enumerate() {
             if let Some(ahead) = &mut ahead
                 && ahead.peek().is_some_and(|next| next.id == entry.id)
             {
@@ -413,16 +430,14 @@ impl Machine for KvMachine {
             let Some(group) = self.groups.get_mut(&region) else {
                 return self.halt(Halt { region, at: entry.id, why: "no such region".to_owned() });
             };
-            if let Err(error) = group.apply(entry, &mut self.engine, &self.shared, &mut news) {
-                self.halted = Some(Halt { region, at: entry.id, why: error.to_string() });
-                break;
-            }
-            if let Some(guard) = &mut self.guard
-                && guard.is_due(entry.entry.data.len() as u64)
-            {
+            if let Some(guard) = self.guard.as_mut().filter(|_| number == 0 || has_views) {
                 let is_follower = entry.id.term != group.proposed_term;
                 let hurry = || self.keeper.iter().for_each(Keeper::hurry);
                 guard.check(&mut self.engine, (region, is_follower), &hurry);
+            }
+            if let Err(error) = group.apply(entry, &mut self.engine, &self.shared, &mut news) {
+                self.halted = Some(Halt { region, at: entry.id, why: error.to_string() });
+                break;
             }
             if let Some(child) = news.child.take() {
                 self.add_child(region, *child);
@@ -461,7 +476,7 @@ impl Machine for KvMachine {
             // Any view will be the only owner of the old data.
             let bytes = self.engine.read(|state| state.content().data(region).bytes());
             let hurry = || self.keeper.iter().for_each(Keeper::hurry);
-            guard.await_views((region, true), bytes, &hurry);
+            guard.await_views(Some((region, true)), bytes, &hurry);
         }
         self.shared.marks.lock().note_everything();
         let installed = match (&mut self.keeper, &self.broken) {
@@ -508,8 +523,9 @@ impl Machine for KvMachine {
         if self.stopped || self.broken.is_some() {
             return;
         }
-        if let Some(guard) = &mut self.guard {
-            guard.tick(&mut self.engine, &|| self.keeper.iter().for_each(Keeper::hurry));
+        let hurry = || self.keeper.iter().for_each(Keeper::hurry);
+        if self.guard.as_mut().is_some_and(|guard| guard.tick(&mut self.engine, &hurry)) {
+            self.keeper.iter_mut().for_each(Keeper::put_off);
         }
         if let Some(keeper) = &mut self.keeper
             && let Err(error) = keeper.maintain(log_bytes, &self.engine)

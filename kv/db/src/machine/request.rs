@@ -101,6 +101,7 @@ impl<'a> LoggedRequest<'a> {
         let response = self.run_ops(region, batch, /* wanted */ true);
 
         let Some(why) = response.results.iter().find_map(OpResult::exceeded) else {
+            batch.keep(before);
             return response;
         };
         batch.roll_back(before);

@@ -21,7 +21,7 @@ pub(crate) trait Listener: Send + Sync {
     /// These regions or their rows in the directory have changed.
     fn on_change(&self, regions: &[RegionId]);
 
-    /// A region that this store leads has had many writes, and has keys with a deadline.
+    /// A region that this store leads has had so many writes that a sweep shouldn't wait.
     fn on_writes(&self, region: RegionId);
 }
 

@@ -1,7 +1,8 @@
 //! Runs a store on threads, without a server for its clients.
 //!
 //! Everything below this module also runs in the simulator. It only has threads of its own for
-//! writing checkpoints (see [`Background`](crate::Background)) and for freeing large trees.
+//! writing checkpoints (see [`Background`](crate::Background)) and for freeing large trees. The
+//! exception is the guard of the memory in `heap`, which only this module installs.
 //!
 //! The front page of [`kv_db`](crate) has an example.
 //!
@@ -167,19 +168,20 @@ impl KvNode {
 
     pub(crate) fn start_on(
         disk: Arc<dyn Disk>,
-        options: NodeOptions,
+        mut options: NodeOptions,
         transport: Arc<dyn Transport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
         let (directory, mut machine) = open(disk, &options)?;
         prepare(&mut machine);
         let heap = options.heap.clone().unwrap_or_default();
-        machine.limit_memory(Gauge {
+        let gauge = Gauge {
             max: options.memory_max,
             used: Box::new(options.memory_used),
             refresh: options.refresh_memory,
             heap: Arc::clone(&heap),
-        });
+        };
+        machine.limit_memory(gauge, limit_entries(&mut options.node.store, options.memory_max));
 
         let (reader, log, shared) = (machine.reader(), directory.reader(), machine.shared());
         let recovery = recovery_of(&directory);
@@ -188,8 +190,7 @@ impl KvNode {
         let logs = directory.recovered().groups.iter();
         let replaying = Mutex::new(logs.map(|(id, log)| (*id, log.hard_state.commit)).collect());
 
-        let NodeOptions { store, node: mut config, reads, memory_max, .. } = options;
-        limit_entries(&mut config.store, memory_max);
+        let NodeOptions { store, node: mut config, reads, .. } = options;
         config.store.read_mode = reads.mode();
         let node = NodeHandle::open(config, machine, directory, transport)
             .map_err(|source| KvStartError::Node { store, source })?;
@@ -335,10 +336,12 @@ fn service_options(options: &NodeOptions, machine: &mut KvMachine, seed: u64) ->
 }
 
 /// Reduces the entries that a follower holds while it catches up to about a tenth of the memory.
-fn limit_entries(config: &mut StoreConfig, memory_max: u64) {
+/// Returns their size.
+fn limit_entries(config: &mut StoreConfig, memory_max: u64) -> u64 {
     let share = (memory_max / 32).max(config.append_bytes_max);
     config.apply_bytes_max = config.apply_bytes_max.min(share);
     config.inflight_bytes_max = config.inflight_bytes_max.min(share.saturating_mul(2));
+    config.apply_bytes_max.saturating_add(config.inflight_bytes_max)
 }
 
 #[cfg(test)]

@@ -93,6 +93,8 @@ pub(crate) struct Keeper {
     written: u64,
     /// The store is waiting for this checkpoint or a later one.
     awaited: u64,
+    /// See [`Keeper::put_off`].
+    is_put_off: bool,
 }
 
 #[derive(Debug)]
@@ -169,6 +171,7 @@ impl Keeper {
             running: None,
             written: 0,
             awaited: 0,
+            is_put_off: false,
         };
         Ok((keeper, engine))
     }
@@ -272,6 +275,12 @@ impl Keeper {
         self.schedule.hurry();
     }
 
+    /// Keeps the next [`Keeper::maintain`] from starting a checkpoint, unless the store is waiting for one,
+    /// or the disk is almost full.
+    pub(crate) fn put_off(&mut self) {
+        self.is_put_off = true;
+    }
+
     /// Finishes the current checkpoint, or starts one if it's due. After an error, the
     /// store must stop.
     pub(crate) fn maintain(
@@ -291,7 +300,10 @@ impl Keeper {
         }
 
         let log_bytes = if self.written < self.awaited { u64::MAX } else { log_bytes };
-        if !was_running && self.schedule.is_due(log_bytes, &sizes) {
+        let is_put_off = std::mem::take(&mut self.is_put_off)
+            && self.written >= self.awaited
+            && !schedule::is_disk_low(&sizes);
+        if !was_running && !is_put_off && self.schedule.is_due(log_bytes, &sizes) {
             self.begin(engine);
             // In a simulation, it's already complete.
             self.settle(false)?;

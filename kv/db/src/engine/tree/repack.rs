@@ -4,45 +4,51 @@ use std::sync::Arc;
 
 use super::{Leaf, Tree, TreeNode, Value};
 
-/// Larger values have pages of their own.
-const VALUE_BYTES_MAX: usize = 16 << 10;
-
-/// A leaf that a copy has replaced.
-pub(crate) struct OldLeaf {
-    _leaf: Arc<Leaf>,
+/// The copying of the keys from `start` up to `last`, or else up to the end.
+struct Repack<'a> {
+    start: &'a [u8],
+    last: Option<&'a [u8]>,
+    large_bytes: usize,
+    /// The old leaves stay until the end, so that no copy takes their place.
+    old: Vec<Arc<Leaf>>,
+    has_met_shared: bool,
 }
 
 impl Tree {
-    /// Copies the leaves with the keys from `start` up to `last`, or else up to the end.
-    pub(crate) fn repack(&mut self, start: &[u8], last: Option<&[u8]>, old: &mut Vec<OldLeaf>) {
-        self.root.repack(start, last, old);
+    /// Copies the leaves from `start` up to `last`, and their values below `large_bytes`. It leaves
+    /// out what a clone shares, since that would free nothing, and returns whether there is any.
+    pub(crate) fn repack(&mut self, start: &[u8], last: Option<&[u8]>, large_bytes: usize) -> bool {
+        let mut job = Repack { start, last, large_bytes, old: Vec::new(), has_met_shared: false };
+        job.has_met_shared |= job.copy(&mut self.root).is_none();
+        job.has_met_shared
     }
 }
 
-impl TreeNode {
-    /// Leaves out whatever a snapshot shares, since a copy of that would free nothing.
-    fn repack(&mut self, start: &[u8], last: Option<&[u8]>, old: &mut Vec<OldLeaf>) {
-        match self {
+impl Repack<'_> {
+    /// Returns `None` if the node is shared.
+    fn copy(&mut self, node: &mut TreeNode) -> Option<()> {
+        match node {
             TreeNode::Inner(inner) => {
-                let Some(inner) = Arc::get_mut(inner) else { return };
-                let from = inner.child_for(start);
-                let to = last.map_or(inner.children.len() - 1, |last| inner.child_for(last));
-                inner.children[from..=to]
-                    .iter_mut()
-                    .for_each(|it| it.node.repack(start, last, old));
+                let inner = Arc::get_mut(inner)?;
+                let from = inner.child_for(self.start);
+                let to = self.last.map_or(inner.children.len() - 1, |last| inner.child_for(last));
+                for child in &mut inner.children[from..=to] {
+                    self.has_met_shared |= self.copy(&mut child.node).is_none();
+                }
             }
             TreeNode::Leaf(shared) => {
-                let Some(leaf) = Arc::get_mut(shared) else { return };
-                let copy = |value: &Value| match value.references() {
-                    1 if value.len() < VALUE_BYTES_MAX => Value::from(&**value),
-                    _ => value.clone(),
-                };
-                let new = Leaf {
-                    keys: leaf.keys.clone(),
-                    values: leaf.values.iter().map(copy).collect(),
-                };
-                old.push(OldLeaf { _leaf: std::mem::replace(shared, Arc::new(new)) });
+                let leaf = Arc::get_mut(shared)?;
+                let values = leaf.pairs(0, leaf.values.len()).map(|(key, value)| {
+                    let is_within = self.start <= key && self.last.is_none_or(|last| key <= last);
+                    let must_move = is_within && (1..self.large_bytes).contains(&value.len());
+                    let is_shared = value.references() > 1;
+                    self.has_met_shared |= must_move && is_shared;
+                    if must_move && !is_shared { Value::from(&**value) } else { value.clone() }
+                });
+                let new = Leaf { keys: leaf.keys.clone(), values: values.collect() };
+                self.old.push(std::mem::replace(shared, Arc::new(new)));
             }
         }
+        Some(())
     }
 }

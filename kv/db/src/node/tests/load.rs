@@ -1,12 +1,15 @@
 //! What a store does after a restart, and under a stream of writes.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use raft::{Entry, LogId, Run};
 use raftstore::Region;
 use raftstore::command::{CommandKind, encode};
 
 use super::*;
 use crate::RegionSnapshot;
-use crate::command::{Condition, Expiry, Request};
+use crate::command::{Cf, Condition, Expiry, Request};
+use crate::machine::shared::Listener;
 
 fn start_on(disk: &SimDisk, prepare: impl FnOnce(&mut KvMachine)) -> KvNode {
     let id = StoreId(1);
@@ -43,24 +46,28 @@ fn a_restarted_store_replays_until_it_has_applied_its_log() {
 }
 
 #[test]
-fn a_follower_that_is_short_of_memory_ends_a_backup_and_says_why() {
+fn a_follower_that_is_short_of_memory_ends_a_backup_even_if_the_entries_are_small() {
     let region = Region::first(&[StoreId(1)]);
     let mut machine = KvMachine::in_memory();
     machine.create(region.clone());
-    machine.limit_memory(Gauge {
-        max: MIB,
-        used: Box::new(|| 2 * MIB),
-        refresh: || {},
-        heap: Arc::default(),
-    });
+    let engine = machine.reader();
+    let used = Box::new(move || if engine.views().is_empty() { 0 } else { 2 * MIB });
+    machine.limit_memory(Gauge { max: MIB, used, refresh: || {}, heap: Arc::default() }, 0);
 
-    let body = Request::from(Op::put("k", vec![0; 20_000])).encode().expect("within the limits");
-    let entry = Entry::normal(encode(region.id, region.epoch, CommandKind::Application, &body));
-    let mut entries = Run::new(1, 1, vec![entry]);
+    let (reader, mut index) = (machine.reader(), 0);
+    let mut apply = |op: Op| {
+        let body = Request::from(op).encode().expect("within the limits");
+        let entry = Entry::normal(encode(region.id, region.epoch, CommandKind::Application, &body));
+        index += 1;
+        machine.apply(region.id, &Run::new(1, index, vec![entry]).expect("it has an entry").into());
+    };
+    ["a", "b", "c"].into_iter().for_each(|key| apply(Op::put(key, vec![0; 300_000])));
 
-    let snapshot = RegionSnapshot::of(&machine.reader(), region.id).expect("it exists");
+    let snapshot = RegionSnapshot::of(&reader, region.id).expect("it exists");
     let written = snapshot.write_backup(&mut |_| {
-        entries.take().map(|run| machine.apply(region.id, &run.into()));
+        // The guard looks at most once per millisecond.
+        std::thread::sleep(Duration::from_millis(1));
+        apply(Op::Append { cf: Cf::Default, key: "c".into(), value: "!".into() });
         Ok(())
     });
     let why = written.expect_err("it was revoked");
@@ -72,21 +79,58 @@ fn writes_make_the_leader_delete_expired_keys_without_waiting_for_a_tick() {
     let node = start_on(&SimDisk::new(1), |_| {});
     until(|| execute(&node, Op::delete("k")).is_ok());
 
-    let put = |key: u32| Op::PutExpiring {
-        key: key.to_string().into(),
-        value: vec![0; 1000].into(),
-        condition: Condition::None,
-        expected: None,
-        expiry: Expiry::After(1),
-        return_old: false,
-    };
     for first in (0..2000).step_by(100) {
         let (callback, answer) = KvCallback::pair();
-        let ops = (first..first + 100).map(put).collect();
+        let ops = (first..first + 100).map(|key| put_briefly(key, 1000)).collect();
         node.service().execute([(Request { ops, ..Request::default() }, callback)]);
         answer.recv().expect("it is answered").expect("it is applied");
         std::thread::sleep(Duration::from_millis(2));
     }
     assert!(node.contents().keys <= 1000, "{:?}", node.contents());
     node.stop().expect("stops");
+}
+
+#[test]
+fn a_few_expired_keys_only_hurry_a_sweep_if_memory_is_short() {
+    struct Sweeps(AtomicU64);
+    impl Listener for Sweeps {
+        fn on_unlock(&self, _: RegionId) {}
+        fn on_change(&self, _: &[RegionId]) {}
+        fn on_writes(&self, _: RegionId) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    for (room, hurried) in [(100 * MIB, 0), (MIB, 10), (0, 40)] {
+        let region = Region { version: raftstore::VERSION, ..Region::first(&[StoreId(1)]) };
+        let (mut machine, sweeps) = (KvMachine::in_memory(), Arc::new(Sweeps(0.into())));
+        machine.create(region.clone());
+        machine.shared().listen(Arc::downgrade(&sweeps) as _);
+        let used = Box::new(|| 0);
+        machine.limit_memory(Gauge { max: room, used, refresh: || {}, heap: Arc::default() }, 0);
+
+        for index in 1..=40 {
+            let request = Request { time: 10 * index, ..put_briefly(index, 70_000).into() };
+            let body = request.encode().expect("within the limits");
+            let entry =
+                Entry::normal(encode(region.id, region.epoch, CommandKind::Application, &body));
+            machine.proposed(region.id, LogId::new(1, index), KvCallback::new(drop));
+            machine.apply(
+                region.id,
+                &Run::new(1, index, vec![entry]).expect("it has an entry").into(),
+            );
+        }
+        assert_eq!(sweeps.0.load(Ordering::Relaxed), hurried, "with {room} bytes of room");
+    }
+}
+
+fn put_briefly(key: u64, bytes: usize) -> Op {
+    Op::PutExpiring {
+        key: key.to_string().into(),
+        value: vec![0; bytes].into(),
+        condition: Condition::None,
+        expected: None,
+        expiry: Expiry::After(1),
+        return_old: false,
+    }
 }

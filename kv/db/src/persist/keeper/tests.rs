@@ -126,6 +126,9 @@ fn it_is_due_by_bytes_of_the_log_or_of_entries() {
     apply(&mut engine, 1);
     keeper.maintain(999, &engine).expect("fine");
     assert_eq!(keeper.durable(ID), 0, "not yet");
+    keeper.put_off();
+    keeper.maintain(1000, &engine).expect("fine");
+    assert_eq!(keeper.durable(ID), 0, "it is put off once");
     keeper.maintain(1000, &engine).expect("fine");
     assert_eq!(keeper.durable(ID), 1);
     keeper.maintain(5000, &engine).expect("fine");

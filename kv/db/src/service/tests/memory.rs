@@ -9,7 +9,7 @@ use crate::redis::reply::error_text;
 #[test]
 fn a_write_waits_for_a_backup_to_release_memory_or_hears_what_holds_it() {
     let (used, heap) = (Arc::new(AtomicU64::new(2000)), Arc::<Heap>::default());
-    let scene = Scene::with(Some(ME), |options| {
+    let mut scene = Scene::with(Some(ME), |options| {
         let used = Arc::clone(&used);
         options.memory_used = Box::new(move || used.load(Ordering::Relaxed));
         options.memory_max = 1000;
@@ -17,6 +17,7 @@ fn a_write_waits_for_a_backup_to_release_memory_or_hears_what_holds_it() {
     });
     let engine = heap.add(scene.machine.reader());
     let _view = engine.snapshot().draining(RegionId::FIRST, MemoryHolder::Backup);
+    scene.apply(&stamped(Op::put("old", "v")).encode().unwrap());
     let tick_at = |now| {
         scene.host.0.lock().now = now;
         scene.service.context.timers.tick(now);

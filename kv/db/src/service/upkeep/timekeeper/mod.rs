@@ -6,7 +6,7 @@
 //! | set the time of the log ([`time`]) | at the start of a term; writes wait for it |
 //! | tell the others the time, and compare their wall clocks | once per second |
 //! | commit the time for [session ids](crate::engine::rows::session_ids) | after that comparison, while they are suspended |
-//! | delete expired keys ([`sweeps`]) | once per second and after many writes, until none are left |
+//! | delete expired keys ([`sweeps`]) | once per second, and sooner if many have expired or memory is short, until none are left |
 //!
 //! Clients can't see expired keys in the meantime: a read that finds one waits for another entry,
 //! so that all stores agree ([`crate::service::router`]).

@@ -17,7 +17,7 @@ long_tests() {
 # This runs alone, since it needs all the load that the machine can make.
 load() {
     build_release
-    RAFTKV=$(realpath "${RAFTKV:-$target/release/raftkv}") \
+    RAFTKV=$(realpath "${RAFTKV:-$target/release/raftkv}") noting_skips 'NOT INSTALLED: .*' \
         cargo test --profile dev --quiet --test server load::stores_ -- --ignored --nocapture
 }
 

@@ -5,6 +5,7 @@
 # - `test`, `long-tests` and `campaigns`, in part: `redis-cli`, `redis-benchmark`, `redis-server` 7 or later, redis-py 5 or later,
 #   `faketime`, `strace`, `unshare` with time namespaces, 10,100 open files, root, and temporary files on a disk that allows all
 #   routes
+# - `load`, in part: `strace`, and the right to trace any process
 # - `manual`, which types the examples of the guide: `redis-cli` with TLS
 # - `alerts`: `promtool`, which it takes from Debian's packages if possible
 # - `slice`: a Git checkout, and enough speed to decide each bug in time

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use fastrand::Rng;
@@ -34,8 +35,10 @@ pub(super) enum Change {
 pub(super) struct Tally {
     done: u64,
     pub(super) out_of_memory: u64,
-    memory_held: u64,
-    other_retries: u64,
+    pub(super) memory_held: u64,
+    pub(super) other_retries: u64,
+    /// The longest that a pipeline has taken, with its retries.
+    pub(super) slowest: Duration,
     pub(super) failed_backups: u64,
 }
 
@@ -98,6 +101,7 @@ impl Clients {
         let connect = |address| {
             let (mut client, mut is_full) = (RedisClient::open(address, LONG).unwrap(), false);
             while !is_full && let Some(mut pipeline) = next_pipeline() {
+                let began = Instant::now();
                 wait_for("the end of the retries", LONG, || {
                     let mut text = Vec::new();
                     pipeline.iter().for_each(|change| change.encode(key_bytes, &mut text));
@@ -107,6 +111,7 @@ impl Clients {
                         pipeline.drain(..).map(|it| (it, client.reply().unwrap())).collect();
                     is_full |= replies.iter().any(|(_, reply)| reply.is_error("OOM"));
                     let mut clients = clients.lock();
+                    clients.tally.slowest = clients.tally.slowest.max(began.elapsed());
                     pipeline.extend(
                         replies
                             .iter()

@@ -6,9 +6,12 @@
 //! ```
 //!
 //! A seed draws the order of the phases, the sizes and the pipelines, but the timing differs in each
-//! run. Only an optimized program gets enough load.
+//! run. Only an optimized program gets enough load. The last line sums up what the clients have felt, to
+//! compare two programs. Those times are only printed, since they depend on the machine.
 
 mod clients;
+mod readers;
+mod slow;
 mod usage;
 
 use std::path::PathBuf;
@@ -20,6 +23,7 @@ use harness::processes::{LONG, ProcessCluster, RedisClient, RedisReply, build_pr
 use kv::store::Reads;
 
 use self::clients::{Change, Clients, Pair};
+use self::readers::{Duty, Readers};
 use self::usage::{Watcher, info};
 
 const MIB: u64 = 1 << 20;
@@ -44,16 +48,30 @@ enum Phase {
     AbsentFollower,
     SlowBackup,
     Restarts,
+    SlowCheckpointsWithGaps,
+    SlowCheckpointWithAppends,
 }
 
 struct Run {
     stores: ProcessCluster,
     watcher: Watcher,
+    readers: Readers,
     clients: Clients,
+    summary: Summary,
     rng: Rng,
     /// Draws the keys. Their number depends on the timing, which must not change the other draws.
     key_rng: Rng,
     value_bytes: usize,
+}
+
+/// The figures of all phases. Syncs are those of the log, on all stores.
+#[derive(Debug, Default)]
+struct Summary {
+    slowest_read: Duration,
+    slowest_write: Duration,
+    refusals: u64,
+    syncs: u64,
+    memory_mib: u64,
 }
 
 #[test]
@@ -76,8 +94,21 @@ fn stores_keep_their_bounds() {
     ]
     .repeat(2);
     run.rng.shuffle(&mut phases[1..]);
-    let faults: Vec<String> = phases.into_iter().flat_map(|phase| run.judge(phase)).collect();
+    let mut faults = Vec::new();
+    if run.can_trace() {
+        // Each of these brings its own data.
+        for phase in [SlowCheckpointsWithGaps, SlowCheckpointWithAppends] {
+            faults.extend(run.judge(phase));
+            run.delete(1.0);
+        }
+    } else {
+        crate::report_missing("strace with the right to attach");
+    }
+    run.draw_value_size();
+    faults.extend(phases.into_iter().flat_map(|phase| run.judge(phase)));
 
+    (0..3).for_each(|store| run.count_syncs(store));
+    println!("LOAD_SEED={seed}: {:.2?}", run.summary);
     (0..3).for_each(|store| run.clients.verify(run.stores.address(store)));
     assert!(faults.is_empty(), "LOAD_SEED={seed}: {faults:#?}");
 }
@@ -92,7 +123,10 @@ impl Run {
         println!("LOAD_SEED={seed}: keys of {key_bytes} B in {} regions", splits.len() + 1);
 
         let (watcher, clients) = (Watcher::start(&stores), Clients::new(key_bytes));
-        let mut run = Run { stores, watcher, clients, key_rng: rng.fork(), rng, value_bytes: 0 };
+        let (readers, summary) = (Readers::start(stores.addresses()), Summary::default());
+        let key_rng = rng.fork();
+        let mut run =
+            Run { stores, watcher, readers, clients, summary, key_rng, rng, value_bytes: 0 };
         run.must(&["DEL", "nothing"]);
         for store in 0..3 {
             run.stores.set_variables(store, vec![format!("RAFTKV_MAX_MEMORY={LIMIT}")]);
@@ -100,26 +134,35 @@ impl Run {
             run.start_store(store);
         }
         splits.chars().for_each(|key| run.must(&["CTL", "SPLIT", &key.to_string()]));
-        run.draw_value_size();
+        (0..3).for_each(|store| run.readers.expect(store, Duty::Returning));
         run
     }
 
     /// Runs a phase, and returns the bounds that it has broken.
     fn judge(&mut self, phase: Phase) -> Vec<String> {
         self.clients.draw_shape(&mut self.rng, self.stores.addresses());
+        wait_for("ready stores", LONG, || self.readers.are_all_ready().then_some(())).unwrap();
         self.run(phase);
         let (used, peaks) = (self.settled_memory(), self.watcher.take_peaks());
         self.stores.check().unwrap();
 
-        let tally = std::mem::take(&mut self.clients.tally);
+        let (tally, reads) = (std::mem::take(&mut self.clients.tally), self.readers.take_reads());
         let [data, memory, disk] = [used, peaks.memory, peaks.disk].map(|bytes| bytes / MIB);
         println!(
-            "{phase:?}, {} B, {}: {data} MiB of data, {memory} of memory, {disk} on disk; {tally:?}",
-            self.value_bytes, self.clients
+            "{phase:?}, {} B, {}: {data} MiB of data, {memory} of memory, {disk} on disk; {tally:.2?}; \
+             {} reads, the slowest in {:.2?}",
+            self.value_bytes, self.clients, reads.answered, reads.slowest
         );
+
+        let summary = &mut self.summary;
+        summary.slowest_read = summary.slowest_read.max(reads.slowest);
+        summary.slowest_write = summary.slowest_write.max(tally.slowest);
+        summary.refusals += tally.memory_held + tally.other_retries;
+        summary.memory_mib = summary.memory_mib.max(memory);
 
         let faults = [
             (peaks.memory > MEMORY_MAX, format!("{memory} MiB of anonymous memory")),
+            (!reads.failures.is_empty(), format!("failed reads: {:?}", reads.failures)),
             (peaks.disk > DISK_MAX, format!("{disk} MiB on disk")),
             (tally.out_of_memory > 0 && used < NEARLY_FULL, format!("OOM with {data} MiB of data")),
         ];
@@ -157,13 +200,18 @@ impl Run {
             Phase::AbsentFollower => self.overwrite_without_a_follower(),
             Phase::SlowBackup => self.overwrite_during_a_backup(),
             Phase::Restarts => {
+                (0..3).for_each(|store| self.readers.expect(store, Duty::Excused));
                 for store in 0..3 {
+                    self.count_syncs(store);
                     let end =
                         if self.rng.bool() { ProcessCluster::kill } else { ProcessCluster::stop };
                     end(&mut self.stores, store).unwrap();
                     self.start_store(store);
                 }
+                (0..3).for_each(|store| self.readers.expect(store, Duty::Returning));
             }
+            Phase::SlowCheckpointsWithGaps => self.fill_gaps_during_slow_checkpoints(),
+            Phase::SlowCheckpointWithAppends => self.append_during_a_slow_checkpoint(),
         }
     }
 
@@ -187,6 +235,8 @@ impl Run {
 
     fn overwrite_without_a_follower(&mut self) {
         let absent = (self.leader() + 1) % 3;
+        self.readers.expect(absent, Duty::Excused);
+        self.count_syncs(absent);
         self.stores.stop(absent).unwrap();
         self.clients.addresses.remove(absent);
         (0..6).for_each(|_| self.overwrite());
@@ -199,6 +249,7 @@ impl Run {
             (info(&self.stores, absent, "applied") >= commit).then_some(())
         })
         .unwrap();
+        self.readers.expect(absent, Duty::Returning);
     }
 
     fn overwrite_during_a_backup(&mut self) {
@@ -239,6 +290,11 @@ impl Run {
         self.watcher.watch(store, info(&self.stores, store, "process_id"));
         wait_for("the replay", LONG, || (info(&self.stores, store, "loading") == 0).then_some(()))
             .unwrap();
+    }
+
+    /// Call this once for each process, before it ends.
+    fn count_syncs(&mut self, store: usize) {
+        self.summary.syncs += info(&self.stores, store, "log_syncs");
     }
 
     fn leader(&self) -> usize {

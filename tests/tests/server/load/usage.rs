@@ -62,7 +62,7 @@ pub(super) fn info(stores: &ProcessCluster, store: usize, name: &str) -> u64 {
     wait_for(name, LONG, || field(&stores.ask(store, &["INFO"])?.text(), name)).unwrap()
 }
 
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(super) fn field(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     value.split_whitespace().next()?.parse().ok()
 }

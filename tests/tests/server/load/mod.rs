@@ -99,7 +99,7 @@ fn stores_keep_their_bounds() {
         // Each of these brings its own data.
         for phase in [SlowCheckpointsWithGaps, SlowCheckpointWithAppends] {
             faults.extend(run.judge(phase));
-            run.delete(1.0);
+            run.make_room(0.0);
         }
     } else {
         crate::report_missing("strace with the right to attach");
@@ -171,13 +171,7 @@ impl Run {
 
     fn run(&mut self, phase: Phase) {
         // Each phase begins with some room, so that it has no excuse for `OOM`.
-        let used = self.settled_memory();
-        self.delete(1.0 - 0.7 * LIMIT as f64 / used as f64);
-        if used > NEARLY_FULL {
-            // With several regions, the leaders only learn of that room from the next beats.
-            self.settled_memory();
-            thread::sleep(Duration::from_secs(1));
-        }
+        self.make_room(0.7);
 
         match phase {
             Phase::Import => self.import(),
@@ -212,6 +206,17 @@ impl Run {
             }
             Phase::SlowCheckpointsWithGaps => self.fill_gaps_during_slow_checkpoints(),
             Phase::SlowCheckpointWithAppends => self.append_during_a_slow_checkpoint(),
+        }
+    }
+
+    /// Deletes keys until the data takes at most this share of the limit.
+    fn make_room(&mut self, share: f64) {
+        let used = self.settled_memory();
+        self.delete(1.0 - share * LIMIT as f64 / used as f64);
+        if used > NEARLY_FULL {
+            // With several regions, the leaders only learn of that room from the next beats.
+            self.settled_memory();
+            thread::sleep(Duration::from_secs(1));
         }
     }
 

@@ -69,6 +69,11 @@ impl Clients {
         self.addresses = addresses;
     }
 
+    /// Keeps the stores' buffers small, since each connection has its own.
+    pub(super) fn use_one_pipeline(&mut self, address: SocketAddr, depth: usize) {
+        (self.addresses, self.connections, self.depth) = (vec![address], 1, depth);
+    }
+
     pub(super) fn keys(&self) -> usize {
         self.acknowledged.len()
     }

@@ -61,6 +61,8 @@ struct Run {
     rng: Rng,
     /// Draws the keys. Their number depends on the timing, which must not change the other draws.
     key_rng: Rng,
+    /// The first characters of all regions but the first.
+    splits: &'static str,
     value_bytes: usize,
 }
 
@@ -94,13 +96,17 @@ fn stores_keep_their_bounds() {
     ]
     .repeat(2);
     run.rng.shuffle(&mut phases[1..]);
-    let mut faults = Vec::new();
-    if run.can_trace() {
-        // Each of these brings its own data.
-        for phase in [SlowCheckpointsWithGaps, SlowCheckpointWithAppends] {
-            faults.extend(run.judge(phase));
-            run.make_room(0.0);
-        }
+
+    // The slow phases bring their own data. The first needs a store that leads no region.
+    let (mut faults, can_trace) = (Vec::new(), run.can_trace());
+    if can_trace {
+        faults.extend(run.judge(SlowCheckpointWithAppends));
+        run.make_room(0.0);
+    }
+    run.splits.chars().for_each(|key| run.must(&["CTL", "SPLIT", &key.to_string()]));
+    if can_trace {
+        faults.extend(run.judge(SlowCheckpointsWithGaps));
+        run.make_room(0.0);
     } else {
         crate::report_missing("strace with the right to attach");
     }
@@ -125,15 +131,23 @@ impl Run {
         let (watcher, clients) = (Watcher::start(&stores), Clients::new(key_bytes));
         let (readers, summary) = (Readers::start(stores.addresses()), Summary::default());
         let key_rng = rng.fork();
-        let mut run =
-            Run { stores, watcher, readers, clients, summary, key_rng, rng, value_bytes: 0 };
+        let mut run = Run {
+            stores,
+            watcher,
+            readers,
+            clients,
+            summary,
+            key_rng,
+            rng,
+            splits,
+            value_bytes: 0,
+        };
         run.must(&["DEL", "nothing"]);
         for store in 0..3 {
             run.stores.set_variables(store, vec![format!("RAFTKV_MAX_MEMORY={LIMIT}")]);
             run.stores.stop(store).unwrap();
             run.start_store(store);
         }
-        splits.chars().for_each(|key| run.must(&["CTL", "SPLIT", &key.to_string()]));
         (0..3).for_each(|store| run.readers.expect(store, Duty::Returning));
         run
     }

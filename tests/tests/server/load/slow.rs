@@ -37,15 +37,13 @@ impl Run {
     pub(super) fn append_during_a_slow_checkpoint(&mut self) {
         // The data still fits once each value has its spare quarter, and two copies exceed the bound.
         self.value_bytes = 419_000;
-        self.add(0.67);
+        let (leader, follower) = (self.leader(), (self.leader() + 1) % 3);
+        self.clients.use_one_pipeline(self.stores.address(leader), 8);
+        self.add(0.72);
 
-        let follower = (self.leader() + 1) % 3;
         self.settled_memory();
         let slow = self.slow_checkpoints(&[follower]);
         self.readers.expect(follower, Duty::Excused);
-        let others =
-            self.stores.addresses().into_iter().filter(|it| *it != self.stores.address(follower));
-        self.clients.addresses = others.collect();
         for pairs in self.clients.sample(&mut self.key_rng, 1.0).chunks(8) {
             self.clients.send(pairs.iter().map(|old| Change::Append(*old, 1)));
             thread::sleep(Duration::from_millis(20));

@@ -10,7 +10,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Instant;
 
 use kv_db::internal::{Heap, script_stacks_bytes};
@@ -20,6 +20,9 @@ use tikv_jemalloc_ctl::{epoch, stats};
 
 /// It's expensive to find out, so readings are reused for this long.
 const READING_MS: u64 = 10;
+
+/// Freed pages are soon used again, so a process at its limit may keep this fraction of it in them.
+const FREED_PAGES: u64 = 16;
 
 /// The lowest limit. Even an empty store uses a few megabytes.
 pub(crate) const MEMORY_LEAST: u64 = 16 << 20;
@@ -39,6 +42,8 @@ static USED: AtomicU64 = AtomicU64::new(0);
 static GAPS: AtomicU64 = AtomicU64::new(0);
 /// The bitwise or of all readings of the bytes in active pages.
 static ACTIVE_BITS: AtomicUsize = AtomicUsize::new(0);
+static MAX: AtomicU64 = AtomicU64::new(u64::MAX);
+static PURGE: OnceLock<fn()> = OnceLock::new();
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the number of allocated bytes, which may be up to 10 ms old. We need jemalloc for this;
@@ -75,6 +80,26 @@ pub(crate) fn refresh() {
     USED.store(used as u64, Ordering::Relaxed);
     GAPS.store(active.saturating_sub(used) as u64, Ordering::Relaxed);
     ACTIVE_BITS.fetch_or(active, Ordering::Relaxed);
+
+    // jemalloc returns freed pages ten times per second. In that time, values that grow can leave
+    // more of them behind than the extra third has room for.
+    let (max, resident) = (MAX.load(Ordering::Relaxed), stats::resident::read().unwrap_or(0));
+    let freed = resident.saturating_sub(active + stats::metadata::read().unwrap_or(0));
+    if resident as u64 > max && freed as u64 > max / FREED_PAGES {
+        PURGE.get().inspect(|purge| purge());
+    }
+}
+
+/// Takes a function that returns all freed pages to the system. That needs unsafe code.
+#[doc(hidden)]
+pub fn set_purge(purge: fn()) {
+    PURGE.get_or_init(|| purge);
+}
+
+/// Sets the limit beyond which freed pages go back to the system at the next reading.
+#[doc(hidden)]
+pub fn keep_within(max: u64) {
+    MAX.store(max, Ordering::Relaxed);
 }
 
 /// Returns the heap that all stores of this process share.

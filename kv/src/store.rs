@@ -135,6 +135,7 @@ impl StoreOptions {
         options.memory_max = self.server.memory_max;
         options.memory_used = memory::used;
         options.refresh_memory = memory::refresh;
+        memory::keep_within(options.memory_max);
         share_heap(&mut options, memory::heap());
         options.open_disk = self.open_disk;
         options

@@ -184,7 +184,12 @@ fn unsafe_code_is_confined() {
     }
     let systems = ["raftstore/src/platform/linux.rs", "raftstore/src/platform/macos.rs"];
     all.retain(|(path, _)| !path.contains("/mapping") && !systems.contains(&path.as_str()));
-    assert_none(&lines_with(&all, &["unsafe ", "unsafe{"]), "unsafe code in another file");
+    let mut blocks = lines_with(&all, &["unsafe ", "unsafe{"]);
+    blocks.retain(|hit| {
+        !(hit.starts_with("kv/src/bin/raftkv/purge.rs:")
+            && hit.ends_with(": unsafe { mallctl(name, null_mut(), null_mut(), null_mut(), 0) };"))
+    });
+    assert_none(&blocks, "unsafe code in another file");
 
     let mut attributes = lines_with(&all, &["unsafe("]);
     attributes.retain(|hit| {

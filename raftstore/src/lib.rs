@@ -153,6 +153,7 @@ pub mod wal;
 
 mod ids;
 mod mailbox;
+mod pace;
 mod pass;
 mod replica;
 mod task;

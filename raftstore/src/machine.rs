@@ -167,6 +167,12 @@ pub trait SnapshotSource: Send + Sync + fmt::Debug {
         Some(self.hash())
     }
 
+    /// Like [`SnapshotSource::try_hash`], but may call `rest` now and then with the bytes hashed so far.
+    #[doc(hidden)]
+    fn hash_in_steps(&self, _rest: &mut dyn FnMut(u64)) -> Option<u64> {
+        self.try_hash()
+    }
+
     /// Returns the same snapshot for a single write or hash, if that can release the data as it goes.
     #[doc(hidden)]
     fn for_single_use(&self) -> Option<Arc<dyn SnapshotSource>> {

@@ -544,7 +544,7 @@ impl<M: Machine> Store<M> {
 
         match group.applied(now, report) {
             Some(state) if self.checks.admits(now, region) => self.early.hashes.push(state),
-            Some(_) => group.hashed(now, None),
+            Some(_) => group.hashed(now, None, 0),
             None => {}
         }
         if group.is_quiet() && (group.may_compact() || self.space.is_any_full()) {
@@ -556,11 +556,16 @@ impl<M: Machine> Store<M> {
     /// Processes the hash of a state, or `None` if hashing has failed. This must be called exactly
     /// once for every [`HashState`](crate::snapshot::HashState).
     pub fn hashed(&mut self, region: RegionId, hash: Option<u64>) {
+        self.hashed_in_steps(region, hash, 100);
+    }
+
+    /// Like [`Store::hashed`], if only this percentage of the time was work.
+    pub(crate) fn hashed_in_steps(&mut self, region: RegionId, hash: Option<u64>, work: u64) {
         self.counters.states_hashed += 1;
         let now = self.now;
-        self.checks.hashed(now, region);
+        self.checks.hashed(now, region, work);
         if let Some(group) = self.input(region) {
-            group.hashed(now, hash);
+            group.hashed(now, hash, work);
             let diverged = group.diverged();
             self.diverged = self.diverged.or(diverged);
         }

@@ -155,6 +155,7 @@ impl LoopControl {
                 return Taken::Reports { have_stores_changed };
             }
             Input::Hashed(region, hash) => store.hashed(region, hash),
+            Input::HashedInSteps(region, hash, work) => store.hashed_in_steps(region, hash, work),
             Input::HasRead(read) => store.has_read(&read),
             Input::Lost(other) => store.unreachable(other),
             Input::Snapshot(from, received) => {

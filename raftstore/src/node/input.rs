@@ -57,6 +57,9 @@ pub enum Input<M: Machine> {
     /// A transfer has ended, and the snapshot has arrived if the flag is set.
     SnapshotSent(SnapshotId, bool),
     Hashed(RegionId, Option<u64>),
+    /// The same, with the percentage of the time that was work rather than rest.
+    #[doc(hidden)]
+    HashedInSteps(RegionId, Option<u64>, u64),
     Failed(NodeError),
     /// Shut down in an orderly way.
     Stop,
@@ -150,6 +153,7 @@ impl<M: Machine> Input<M> {
             | Input::Snapshot(..)
             | Input::SnapshotSent(..)
             | Input::Hashed(..)
+            | Input::HashedInSteps(..)
             | Input::Failed(_)
             | Input::Unfit(_)
             | Input::StopAtOnce

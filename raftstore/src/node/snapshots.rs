@@ -18,10 +18,15 @@ use super::handle::NodeInner;
 use super::input::Input;
 use crate::codec::message::PeerMessage;
 use crate::disk::is_full;
-use crate::machine::Machine;
+use crate::machine::{Machine, SnapshotSource};
+use crate::pace::Pace;
 use crate::region::StoreId;
 use crate::snapshot::{HashState, Incoming, ReceiveError, SendSnapshot, SnapshotId};
 use crate::transport::{SendError, SnapshotSink};
+
+/// All stores hash at the same time, so no majority would be spared. This takes a few percent of a core.
+const HASH_PACE: Pace = Pace { bytes: 32 << 20, log_bytes: u64::MAX, millis: 1000 };
+const HASH_PAUSE: Duration = Duration::from_millis(5);
 
 /// The bandwidth limit that all outgoing snapshots share.
 pub(super) struct RateLimit {
@@ -95,13 +100,29 @@ pub(super) fn hash<M: Machine>(node: &Arc<NodeInner<M>>, HashState { region, sta
     let thread = std::thread::Builder::new().name(format!("s{}-hash", node.store.0));
     let teller = Arc::clone(node);
     let spawned = thread.spawn(move || {
-        let hash = catch_unwind(AssertUnwindSafe(|| state.try_hash())).ok().flatten();
-        teller.tell(Input::Hashed(region, hash));
+        let (hash, work_percent) = hash_at_pace(&*state, &|| teller.snapshot_rate.is_stopped());
+        teller.tell(Input::HashedInSteps(region, hash, work_percent));
     });
     if let Err(error) = spawned {
         log::warn!("region {region}: could not start a thread for checking the state: {error}");
         node.tell(Input::Hashed(region, None));
     }
+}
+
+/// Returns the hash, and the percentage of the time that was work rather than rest.
+fn hash_at_pace(state: &dyn SnapshotSource, is_stopped: &dyn Fn() -> bool) -> (Option<u64>, u64) {
+    let (began, mut rested) = (Instant::now(), Duration::ZERO);
+    let mut rest = |done| {
+        let now = Instant::now();
+        while HASH_PACE.is_ahead(done, 0, began.elapsed().as_millis()) && !is_stopped() {
+            std::thread::sleep(HASH_PAUSE);
+        }
+        rested += now.elapsed();
+    };
+    let hash = catch_unwind(AssertUnwindSafe(|| state.hash_in_steps(&mut rest))).ok().flatten();
+
+    let rest_percent = 100 * rested.as_nanos() / (began.elapsed().as_nanos() + 1);
+    (hash, 100 - rest_percent as u64)
 }
 
 /// Sends a snapshot on a new thread.
@@ -258,6 +279,34 @@ pub(super) fn end_receiving<M: Machine>(node: &NodeInner<M>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A state that would take a year to hash.
+    #[derive(Debug)]
+    struct Huge;
+
+    impl SnapshotSource for Huge {
+        fn last(&self) -> raft::LogId {
+            unreachable!("only hashed")
+        }
+        fn region(&self) -> &crate::Region {
+            unreachable!("only hashed")
+        }
+        fn write(&self, _: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+            unreachable!("only hashed")
+        }
+        fn hash_in_steps(&self, rest: &mut dyn FnMut(u64)) -> Option<u64> {
+            rest(1 << 50);
+            Some(7)
+        }
+    }
+
+    #[test]
+    fn hashing_rests_until_the_store_stops_and_rests_are_no_work() {
+        let looks = std::cell::Cell::new(0);
+        let (hash, work_percent) = hash_at_pace(&Huge, &|| looks.replace(looks.get() + 1) == 20);
+        assert_eq!((hash, looks.get()), (Some(7), 21));
+        assert!((1..100).contains(&work_percent), "{work_percent}");
+    }
 
     /// Over any period, the limit may only be exceeded by a single chunk.
     #[test]

@@ -22,12 +22,18 @@
 //! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
 //! save that takes longer than that anyway has no pauses.
 //!
+//! That is too short to hide a large save from clients. A machine that can tell when its save holds
+//! too much memory may ask for *slow* saves. While there are writes, those take a third of the time
+//! until the next one is due, but they write at least 8 MiB per second.
+//!
 //! ```text
 //! tick ─► is_due? ─► begin ─► the machine writes, as the pacer allows ─► succeeded, failed or aborted
 //! ```
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+
+use crate::pace::Pace;
 
 /// Even on a full disk, the log grows by this much between two saves.
 const LOG_BYTES_LEAST: u64 = 1 << 20;
@@ -39,8 +45,22 @@ const LOG_BYTES_SMALL: u64 = 8 << 20;
 /// Lagging followers get at least this much log, if there's space for it.
 const LOG_BYTES_KEPT: u64 = 32 << 20;
 
-/// The spare files within the log's own bound are enough for this much log between two saves.
-const LOG_BYTES_REUSED: u64 = 32 << 20;
+/// The spare files within the log's own bound are enough for this much log between two saves. It may
+/// only keep two files, and needs a spare one as soon as a segment is half full.
+const LOG_BYTES_REUSED: u64 = LOG_BYTES_SMALL;
+
+/// A save takes this long, unless the next one is due sooner. Writes may be waiting for the memory
+/// or disk space that it will free.
+const SAVE_MILLIS: u64 = 2000;
+
+/// A slow save takes this fraction of the log between two saves. A restart replays that much more.
+const SLOW_SHARE: u64 = 3;
+
+/// A slow save writes this much per second, however slowly the log grows.
+const SLOW_BYTES_PER_SECOND: u64 = 8 << 20;
+
+/// After this many ticks without an entry, the writes have stopped. A stall of the disk is shorter.
+const IDLE_TICKS: u32 = 10;
 
 /// The disk is almost full with less free space than this, on top of twice the next file.
 pub(crate) const FREE_BYTES_LOW: u64 = 128 << 20;
@@ -108,6 +128,7 @@ pub fn log_bytes_max(sizes: &impl SaveSizes) -> u64 {
 pub struct SaveSchedule {
     log_bytes_min: u64,
     log_percent_of_state: u32,
+    is_slow: bool,
     /// The size of the entries that no save covers, including those applied on startup.
     grown: u64,
     /// The size of the state at the last save. While it is unknown, the size of the file stands in.
@@ -146,6 +167,7 @@ impl SaveSchedule {
         SaveSchedule {
             log_bytes_min,
             log_percent_of_state,
+            is_slow: false,
             grown: 0,
             saved_state_bytes: None,
             running: None,
@@ -155,6 +177,12 @@ impl SaveSchedule {
             quota_failures: 0,
             shortage_ticks: 0,
         }
+    }
+
+    /// Asks for slow saves. The machine must [hurry](Self::hurry) one if memory is short, or something waits for it.
+    #[doc(hidden)]
+    pub fn slow_down(&mut self) {
+        self.is_slow = true;
     }
 
     /// Notes the size of the state that was loaded on startup, before any entry was applied to it.
@@ -169,6 +197,7 @@ impl SaveSchedule {
         self.grown += bytes;
         if let Some(running) = &self.running {
             running.pacer.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+            running.pacer.idle_ticks.store(0, Ordering::Relaxed);
         }
     }
 
@@ -209,6 +238,13 @@ impl SaveSchedule {
         self.wait = self.wait.saturating_sub(1);
         self.shortage_ticks = self.shortage_ticks.saturating_sub(1);
 
+        if let Some(running) = &self.running {
+            running.pacer.idle_ticks.fetch_add(1, Ordering::Relaxed);
+            if is_disk_low(sizes) {
+                self.hurry();
+            }
+        }
+
         let free = || if self.exceeds_quota() { 0 } else { sizes.free_bytes() };
         let lacking = || sizes.state_bytes_max().saturating_sub(free());
         if self.lacks.is_some_and(|lacks| lacking() < lacks / 8 * 7) {
@@ -245,8 +281,9 @@ impl SaveSchedule {
     pub fn begin(&mut self, sizes: &impl SaveSizes, in_background: bool) -> Arc<Pacer> {
         let mut pacer = Pacer::default();
         if in_background && !is_disk_low(sizes) {
-            pacer.bytes = sizes.next_file_bytes();
-            pacer.log_bytes_max = self.interval_for(sizes.state_bytes());
+            let log_bytes = self.interval_for(sizes.state_bytes());
+            pacer.pace = Pace { bytes: sizes.next_file_bytes(), log_bytes, millis: SAVE_MILLIS };
+            pacer.slow_pace = if self.is_slow { self.slow_pace(sizes) } else { Pace::default() };
         }
 
         let pacer = Arc::new(pacer);
@@ -269,7 +306,7 @@ impl SaveSchedule {
     /// Lets the save in progress finish without pauses.
     pub fn hurry(&self) {
         if let Some(RunningSave { pacer, .. }) = &self.running {
-            pacer.log_bytes.fetch_add(pacer.log_bytes_max, Ordering::Relaxed);
+            pacer.is_hurried.store(true, Ordering::Relaxed);
         }
     }
 
@@ -317,6 +354,15 @@ impl SaveSchedule {
         if bytes == 0 || is_disk_low(sizes) { 0 } else { bytes }
     }
 
+    fn slow_pace(&self, sizes: &impl SaveSizes) -> Pace {
+        // Only entries count here, so with the padding of small batches, fewer of them make a save due.
+        // A save that begins late, as after a restart, has to make up for that.
+        let (bytes, interval) = (sizes.next_file_bytes(), self.interval_bytes(sizes));
+        let left = interval.saturating_add(interval / SLOW_SHARE).saturating_sub(self.grown);
+        let log_bytes = left.min(self.grown / SLOW_SHARE);
+        Pace { bytes, log_bytes, millis: bytes / (SLOW_BYTES_PER_SECOND / 1000) }
+    }
+
     /// Returns how much the log grows between the last save and the next.
     fn interval_bytes(&self, sizes: &impl SaveSizes) -> u64 {
         let saved = self.saved_state_bytes.unwrap_or_else(|| sizes.last_file_bytes());
@@ -341,30 +387,36 @@ fn frees_space(grown: u64, sizes: &impl SaveSizes) -> bool {
 #[derive(Debug, Default)]
 pub struct Pacer {
     is_stopped: AtomicBool,
-    /// The expected size of the file.
-    bytes: u64,
-    /// The save should be complete when the log has grown by this much.
-    log_bytes_max: u64,
-    /// The growth of the log since the save began.
+    is_hurried: AtomicBool,
+    pace: Pace,
+    /// Adds further pauses while there are writes.
+    slow_pace: Pace,
+    /// The growth of the log since the save began, and the ticks since it last grew.
     log_bytes: AtomicU64,
+    idle_ticks: AtomicU32,
 }
 
 impl Pacer {
-    /// There are no more pauses after this time, however slowly the log grows. Writes may be
-    /// waiting for the memory or disk space that the save will free.
-    const MILLIS_MAX: f64 = 2000.0;
     const PAUSE_MILLIS: u64 = 2;
+    /// Each pause costs a wakeup, and a slow save has many.
+    const SLOW_PAUSE_MILLIS: u64 = 10;
 
     /// Returns how long to sleep before asking again, if the save has made more progress than both
     /// the log and the clock. It has written `written` bytes in `elapsed_millis`.
     #[must_use]
     pub fn pause_millis(&self, written: u64, elapsed_millis: u128) -> Option<u64> {
-        let done = (written as f64 / self.bytes as f64).min(1.0);
-        let log_bytes_due = (done * self.log_bytes_max as f64) as u64;
+        let log_bytes = self.log_bytes.load(Ordering::Relaxed);
+        // The file may turn out larger than expected.
+        let is_ahead =
+            |pace: Pace| pace.is_ahead(written.min(pace.bytes), log_bytes, elapsed_millis);
 
-        let is_ahead = self.log_bytes.load(Ordering::Relaxed) < log_bytes_due
-            && (elapsed_millis as f64) < Pacer::MILLIS_MAX * done;
-        (is_ahead && !self.is_stopped()).then_some(Pacer::PAUSE_MILLIS)
+        if self.is_stopped() || self.is_hurried.load(Ordering::Relaxed) {
+            None
+        } else if is_ahead(self.slow_pace) && self.idle_ticks.load(Ordering::Relaxed) < IDLE_TICKS {
+            Some(Pacer::SLOW_PAUSE_MILLIS)
+        } else {
+            is_ahead(self.pace).then_some(Pacer::PAUSE_MILLIS)
+        }
     }
 
     /// Ends all pauses, because the state machine is waiting. The writer may also give up.

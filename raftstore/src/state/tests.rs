@@ -130,7 +130,7 @@ fn a_large_state_is_saved_by_its_size_unless_the_user_has_set_a_limit() {
         (0..40).for_each(|_| _ = replay(&mut machine));
         machine.maintain(u64::MAX);
         assert_eq!(replay(&mut machine), 40);
-        assert_eq!(machine.spare_log_bytes() / MIB, interval / MIB - 32);
+        assert_eq!(machine.spare_log_bytes() / MIB, interval / MIB - 8);
 
         machine.maintain(interval - 1);
         assert_eq!(machine.durable(RegionId::FIRST), 40);

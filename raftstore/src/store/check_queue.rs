@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::group::{Group, PAUSE_FACTOR};
+use super::group::{Group, pause_ticks};
 use super::{List, StoreConfig, Worklists};
 use crate::machine::Machine;
 use crate::region::RegionId;
@@ -66,9 +66,9 @@ impl CheckQueue {
         has_room
     }
 
-    pub(super) fn hashed(&mut self, now: u64, region: RegionId) {
+    pub(super) fn hashed(&mut self, now: u64, region: RegionId, work_percent: u64) {
         if let Some(since) = self.hashing.remove(&region) {
-            self.next_at = self.next_at.max(now) + PAUSE_FACTOR * (now - since);
+            self.next_at = self.next_at.max(now) + pause_ticks(now - since, work_percent);
         }
     }
 }

@@ -83,7 +83,9 @@ impl StoreConfig {
             read_retry_ticks: 4,
             read_deadline_ticks: 40,
             read_rounds_max: 1,
-            compact_entries: 16_384,
+            // A lone write takes a block of 4 KiB. That must stay far below a segment between two
+            // compactions, or the log would need more files than it keeps.
+            compact_entries: 1024,
             compact_bytes: 8 << 20,
             log_gc_count_limit: 128_000,
             log_gc_bytes_limit: 256 << 20,

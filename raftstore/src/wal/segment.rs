@@ -44,6 +44,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::disk::{Disk, is_full};
+use crate::pace::Pace;
 
 use super::error::WalError;
 use super::{Ending, LogRoom, WalOptions};
@@ -517,11 +518,9 @@ impl Demand {
 /// How fast to write zeros.
 struct FillRate<'a> {
     demand: &'a Demand,
-    /// At the start: the space left in the current segment and in other files, and the number of
-    /// bytes written to the log.
-    room: u64,
+    pace: Pace,
+    /// The number of bytes written to the log at the start.
     used: u64,
-    bytes: u64,
     /// The number of bytes written to the log, and the number of pauses since it last changed.
     idle: Cell<(u64, u32)>,
 }
@@ -534,12 +533,14 @@ impl<'a> FillRate<'a> {
 
     fn new(demand: &'a Demand, ready: u64, bytes: u64) -> FillRate<'a> {
         let used = demand.used.load(Ordering::Relaxed);
-        FillRate { demand, room: demand.room() + ready, used, bytes, idle: Cell::new((used, 0)) }
+        let log_bytes = ((demand.room() + ready) / 5 * 4).max(1);
+        let pace = Pace { bytes, log_bytes, millis: u64::MAX };
+        FillRate { demand, pace, used, idle: Cell::new((used, 0)) }
     }
 
     /// Pauses until more zeros are due.
     fn pause(&self, written: u64, sleep: &dyn Fn(Instant) -> bool) {
-        while written < self.bytes && !self.is_due(written) {
+        while written < self.pace.bytes && !self.is_due(written) {
             let used = self.demand.used.load(Ordering::Relaxed);
             let (before, pauses) = self.idle.get();
             let pauses = if used == before { pauses } else { 0 };
@@ -553,10 +554,8 @@ impl<'a> FillRate<'a> {
     /// Returns whether to write more zeros now, so that the file is ready in time.
     fn is_due(&self, written: u64) -> bool {
         let appended = self.demand.used.load(Ordering::Relaxed) - self.used;
-        // The product of two sizes may exceed 64 bits.
-        let due = u128::from(self.bytes) * u128::from(appended) * 5 / 4;
         let is_urgent = self.demand.waiting.load(Ordering::Relaxed) > 0;
-        is_urgent || due / u128::from(self.room.max(1)) > u128::from(written)
+        is_urgent || !self.pace.is_ahead(written + 1, appended, 0)
     }
 }
 

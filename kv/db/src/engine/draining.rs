@@ -5,7 +5,7 @@
 
 use std::io;
 use std::panic::RefUnwindSafe;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ pub(crate) struct DrainingView {
     pub(crate) holder: MemoryHolder,
     /// `None` once the view is revoked. The second half counts as a snapshot until the data is freed.
     rest: Mutex<Option<(RegionData, Arc<Views>)>>,
+    is_hurried: AtomicBool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +74,7 @@ impl MemSnapshot {
     pub(crate) fn draining(&self, region: RegionId, holder: MemoryHolder) -> Arc<DrainingView> {
         let rest =
             Mutex::new(Some((self.content.data(region).without_index(), Arc::clone(&self.live))));
-        let view = Arc::new(DrainingView { region, holder, rest });
+        let view = Arc::new(DrainingView { region, holder, rest, is_hurried: false.into() });
 
         let mut views = self.live.list.lock();
         if views.len() == views.capacity() {
@@ -104,6 +105,15 @@ impl DrainingView {
     /// Releases the pairs of a column family before `end`, or else all of them. Returns the rest.
     pub(crate) fn release(&self, cf: Cf, end: Option<&[u8]>) -> Result<RegionData, Revoked> {
         self.take_before(cf, |_| end.map(<[u8]>::to_vec)).map(|(_, rest)| rest)
+    }
+
+    /// Asks the reader to do without rests from now on.
+    pub(crate) fn hurry(&self) {
+        self.is_hurried.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_hurried(&self) -> bool {
+        self.is_hurried.load(Ordering::Relaxed)
     }
 
     /// Releases all data, which makes the reader fail.

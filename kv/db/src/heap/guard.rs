@@ -109,8 +109,9 @@ impl Guard {
             for bytes in [&mut usage.used, &mut usage.grown, &mut usage.held] {
                 *bytes += more;
             }
-            if usage.is_tight() {
+            if usage.must_hurry() {
                 hurry();
+                views.iter().for_each(|view| view.hurry());
             }
 
             views.retain(|view| view.holder == Checkpoint || Some(view.region) == region);

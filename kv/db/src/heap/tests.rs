@@ -231,3 +231,20 @@ fn transfers_and_backups_release_the_old_values_that_they_have_written() {
         assert!((1..400_000).contains(&held_for), "{held_for} bytes");
     }
 }
+
+#[test]
+fn checkpoints_and_checks_rest_until_views_hold_half_of_the_room() {
+    // The view holds about 12 MiB.
+    for (used, is_hurried) in [(86, false), (89, true)] {
+        let (mut engine, mut guard) = store(&heap());
+        let check = RegionSnapshot::of(&engine.reader(), ID).unwrap().for_single_use().unwrap();
+        put(&mut engine, 0..KEYS);
+
+        ALLOCATOR.set((used, 0));
+        let has_hurried = Cell::new(false);
+        guard.tick(&mut engine, &|| has_hurried.set(true));
+        let mut rested_after = 0;
+        check.hash_in_steps(&mut |done| rested_after = done).unwrap();
+        assert_eq!((has_hurried.get(), rested_after < 11 * MIB), (is_hurried, is_hurried));
+    }
+}

@@ -95,13 +95,14 @@ impl Usage {
         }
     }
 
-    /// Returns whether a checkpoint should do without its pauses.
-    pub(super) fn is_tight(&self) -> bool {
-        self.load() > self.max
+    /// Returns whether checkpoints and checks should do without their rests. They do once views
+    /// have taken half of the room, since they will take more before they end.
+    pub(super) fn must_hurry(&self) -> bool {
+        self.load().saturating_add(self.held) > self.max
     }
 
     pub(super) fn has_gaps_to_close(&self) -> bool {
-        self.is_tight() && self.excess_gaps() > self.max / FEW_GAPS
+        self.load() > self.max && self.excess_gaps() > self.max / FEW_GAPS
     }
 
     /// Returns whether a pass that has freed this much shows that the gaps aren't between the values.

@@ -553,7 +553,13 @@ impl Machine for KvMachine {
             return Vec::new();
         }
         let has_data = |id| self.groups.contains_key(&id);
-        self.replicas.take_changes(store, &self.shared.directory.read(), has_data)
+        let changes = self.replicas.take_changes(store, &self.shared.directory.read(), has_data);
+
+        // A replica is only removed once its state is hashed.
+        if !changes.is_empty() {
+            self.engine.reader().views().iter().for_each(|view| view.hurry());
+        }
+        changes
     }
 
     fn may_split(body: &[u8]) -> bool {

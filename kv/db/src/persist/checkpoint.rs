@@ -31,6 +31,9 @@ use crate::engine::{ContentBuilder, DrainingView, MemEngine, MemSnapshot, Read, 
 
 const MAGIC: &[u8] = b"raftkv checkpoint 5\n";
 
+/// A checkpoint with time to spare syncs this often, since the log's syncs wait for the disk meanwhile.
+const SMALL_STEP_BYTES: u64 = 256 << 10;
+
 /// Sorts by number.
 pub(super) fn name(seq: u64) -> String {
     format!("checkpoint-{seq:016x}")
@@ -90,16 +93,20 @@ pub(crate) fn write(
     let temporary = format!("{}.tmp", name(seq));
     let file = disk.create(&temporary).map_err(failed("cannot make a checkpoint"))?;
     let file = RefCell::new(SteadyFile::new(file));
-    let began = Instant::now();
+    let (began, mut synced) = (Instant::now(), 0);
     let mut out = BlockWriter::new(seed(seq), |bytes: &[u8]| {
         if pacer.is_stopped() {
             return Err(WriteError::Stopped);
         }
         let mut file = file.borrow_mut();
         file.append(bytes).map_err(failed("cannot write a checkpoint"))?;
-        if file.is_due() {
+
+        let written = file.bytes();
+        let next_pause = || pacer.pause_millis(written, began.elapsed().as_millis());
+        if file.is_due() || (written - synced >= SMALL_STEP_BYTES && next_pause().is_some()) {
             sync(&mut file)?;
-            while let Some(pause) = pacer.pause_millis(file.bytes(), began.elapsed().as_millis()) {
+            synced = written;
+            while let Some(pause) = next_pause() {
                 thread::sleep(Duration::from_millis(pause));
             }
         }

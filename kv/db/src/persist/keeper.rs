@@ -155,6 +155,7 @@ impl Keeper {
         engine.read(|state| durable.retain(|region, _| state.region(*region).is_some()));
 
         let mut schedule = SaveSchedule::new(options.log_bytes_min, options.log_percent_of_state);
+        schedule.slow_down();
         schedule.loaded(engine.memory().live_bytes);
 
         let next = found.last().map_or(1, |last| last + 1);
@@ -299,10 +300,14 @@ impl Keeper {
             self.drop_fallbacks();
         }
 
-        let log_bytes = if self.written < self.awaited { u64::MAX } else { log_bytes };
-        let is_put_off = std::mem::take(&mut self.is_put_off)
-            && self.written >= self.awaited
-            && !schedule::is_disk_low(&sizes);
+        let is_awaited = self.written < self.awaited;
+        if is_awaited {
+            self.schedule.hurry();
+        }
+
+        let log_bytes = if is_awaited { u64::MAX } else { log_bytes };
+        let is_put_off =
+            std::mem::take(&mut self.is_put_off) && !is_awaited && !schedule::is_disk_low(&sizes);
         if !was_running && !is_put_off && self.schedule.is_due(log_bytes, &sizes) {
             self.begin(engine);
             // In a simulation, it's already complete.

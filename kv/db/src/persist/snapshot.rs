@@ -344,11 +344,19 @@ impl SnapshotSource for SingleUse {
     }
 
     fn try_hash(&self) -> Option<u64> {
-        let mut hash = Hash::of(&self.state.region, self.state.time);
+        self.hash_in_steps(&mut |_| ())
+    }
+
+    fn hash_in_steps(&self, rest: &mut dyn FnMut(u64)) -> Option<u64> {
+        let (mut hash, mut done) = (Hash::of(&self.state.region, self.state.time), 0);
         for cf in Cf::ALL {
             hash.number(u64::from(cf.number()));
             while let Some(piece) = self.view.next_piece(cf).ok()? {
+                if !self.view.is_hurried() {
+                    rest(done);
+                }
                 hash.pairs(pairs_of(&self.state.region, &piece, cf));
+                done += piece.bytes();
             }
         }
 

@@ -74,9 +74,9 @@ fn the_interval_follows_the_state_and_the_free_space() {
 #[test]
 fn a_large_state_keeps_spare_segments_unless_the_disk_is_low() {
     for (state, free, spare) in [
-        (16 * MIB, ROOMY.free, 0),
-        (20 * MIB, ROOMY.free, 8 * MIB),
-        (100 * MIB, 328 * MIB, 68 * MIB),
+        (4 * MIB, ROOMY.free, 0),
+        (20 * MIB, ROOMY.free, 32 * MIB),
+        (100 * MIB, 328 * MIB, 92 * MIB),
         (100 * MIB, 327 * MIB, 0),
     ] {
         let sizes = Fixed { state, free, ..ROOMY };
@@ -202,4 +202,50 @@ fn a_save_only_pauses_in_the_background_and_with_space_to_spare() {
     assert!(pauses(ROOMY, true));
     assert!(!pauses(ROOMY, false));
     assert!(!pauses(Fixed { free: FREE_BYTES_LOW, ..ROOMY }, true));
+}
+
+/// Begins a slow save of 96 MiB, after this much log. One is due after 96 MiB.
+fn slow_save(grown: u64) -> (SaveSchedule, Arc<Pacer>) {
+    let mut schedule = SaveSchedule::new(64 * MIB, 100);
+    schedule.slow_down();
+    schedule.grew(grown);
+    let pacer = schedule.begin(&Fixed { state: 96 * MIB, ..ROOMY }, true);
+    (schedule, pacer)
+}
+
+#[test]
+fn a_slow_save_takes_a_third_of_the_log_or_a_time_that_follows_its_size() {
+    // On time, with a log that is half padding, and late.
+    for (grown, log) in [(96, 32), (48, 16), (116, 12)] {
+        let (mut schedule, pacer) = slow_save(grown * MIB);
+        let pauses = |millis| pacer.pause_millis(96 * MIB, millis).is_some();
+        assert!(pauses(11_900) && !pauses(12_100));
+
+        schedule.grew((log - 1) * MIB);
+        assert!(pauses(3000));
+        schedule.grew(MIB);
+        assert!(!pauses(3000));
+        assert!(pauses(1000), "it is never faster than any other save");
+    }
+}
+
+#[test]
+fn a_slow_save_speeds_up_while_there_are_no_writes() {
+    let (mut schedule, pacer) = slow_save(96 * MIB);
+    let pauses = || pacer.pause_millis(96 * MIB, 3000).is_some();
+    (1..IDLE_TICKS).for_each(|_| schedule.tick(&ROOMY));
+    assert!(pauses());
+    schedule.tick(&ROOMY);
+    assert!(!pauses());
+    schedule.grew(1);
+    assert!(pauses());
+}
+
+#[test]
+fn a_save_stops_pausing_once_the_disk_is_almost_full() {
+    let (mut schedule, pacer) = slow_save(96 * MIB);
+    for (free, pauses) in [(328, true), (327, false)] {
+        schedule.tick(&Fixed { free: free * MIB, ..ROOMY });
+        assert_eq!(pacer.pause_millis(MIB, 0).is_some(), pauses);
+    }
 }

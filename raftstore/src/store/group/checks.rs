@@ -35,8 +35,13 @@ use crate::region::{Region, RegionId, StoreId};
 use crate::snapshot::HashState;
 use crate::store::StoreConfig;
 
-/// The pause between checks is at least this many times as long as the hashing took.
-pub(crate) const PAUSE_FACTOR: u64 = 100;
+/// The pause between checks is at least this many times as long as the work of hashing.
+const PAUSE_FACTOR: u64 = 100;
+
+/// Returns the pause after hashing has taken `ticks`, of which only a percentage was work.
+pub(crate) fn pause_ticks(ticks: u64, work_percent: u64) -> u64 {
+    PAUSE_FACTOR * ticks * work_percent / 100
+}
 
 /// The state checks of a region, as seen by one store.
 #[derive(Debug)]
@@ -122,9 +127,9 @@ impl StateChecks {
 
     /// Records the hash of the state returned by [`StateChecks::applied`], or `None` if hashing
     /// has failed.
-    pub(crate) fn hashed(&mut self, now: u64, hash: Option<u64>) {
+    pub(crate) fn hashed(&mut self, now: u64, hash: Option<u64>, work_percent: u64) {
         let Some((since, index)) = self.hashing.take() else { return };
-        self.next_at = self.next_at.max(now + PAUSE_FACTOR * (now - since));
+        self.next_at = self.next_at.max(now + pause_ticks(now - since, work_percent));
         if index == self.begun {
             (self.own, self.is_sent) = (hash, false);
         }
@@ -155,7 +160,8 @@ impl StateChecks {
             self.is_sent = true;
             return Some(StateCheck::Hash { store: self.store, at: self.begun, hash });
         }
-        if is_leader && now >= self.next_at && !self.is_idle {
+        // A new check would void the hashes of a large state before they are complete.
+        if is_leader && now >= self.next_at && !self.is_idle && !self.is_hashing() {
             self.next_at = now + self.period_ticks;
             return Some(StateCheck::Begin { version: self.version });
         }
@@ -219,7 +225,7 @@ mod tests {
         let mut log = Vec::new();
         for (store, hash) in stores.iter_mut().zip(hashes).filter(|(_, hash)| *hash != 0) {
             assert!(begin(store, 10, 5).is_some());
-            store.hashed(10, Some(hash));
+            store.hashed(10, Some(hash), 100);
             log.extend(store.next(10, false));
         }
         for store in &mut stores {
@@ -245,7 +251,7 @@ mod tests {
     fn a_failure_to_hash_does_not_prevent_the_next_check() {
         let mut store = checks(StoreId(2));
         assert!(begin(&mut store, 10, 5).is_some());
-        store.hashed(11, None);
+        store.hashed(11, None, 100);
         assert_eq!(store.next(11, false), None, "there is no hash");
         assert!(begin(&mut store, 20, 9).is_some());
     }
@@ -258,12 +264,22 @@ mod tests {
         assert_eq!(step, Some(StateCheck::Begin { version: leader.version }));
         assert!(begin(&mut leader, 11, 5).is_some());
         assert_eq!(leader.next(40, true), None, "nothing was written");
-        leader.hashed(13, Some(7));
+        leader.hashed(13, Some(7), 100);
         let step = leader.next(13, true).expect("its hash");
         leader.applied(14, RegionId::FIRST, CheckReport { index: 6, step, state: None });
         assert_eq!(leader.next(999, true), None, "nothing was written");
         leader.wrote();
         assert_eq!(leader.next(13 + 2 * PAUSE_FACTOR - 1, true), None, "hashing took two ticks");
         assert!(leader.next(13 + 2 * PAUSE_FACTOR, true).is_some());
+    }
+
+    #[test]
+    fn the_next_check_waits_for_a_slow_hash_but_does_not_count_its_rests() {
+        let mut store = checks(StoreId(1));
+        assert!(begin(&mut store, 10, 5).is_some());
+        store.wrote();
+        assert_eq!(store.next(49, true), None);
+        store.hashed(50, Some(7), 5);
+        assert_eq!(store.due(), Some(50 + 2 * PAUSE_FACTOR), "two of the 40 ticks were work");
     }
 }

@@ -35,8 +35,8 @@ use crate::store::{
     DiskSpace, GroupWrite, List, Listed, Outgoing, RegionStatus, RoleChange, StoreConfig,
     StoreReady,
 };
-pub(crate) use checks::PAUSE_FACTOR;
 use checks::StateChecks;
+pub(crate) use checks::pause_ticks;
 use compaction::Compaction;
 pub(crate) use compaction::CompactionLimits;
 use handover::Handover;
@@ -424,8 +424,8 @@ impl<M: Machine> Group<M> {
     }
 
     /// Processes the hash of a state returned by [`Group::applied`].
-    pub(crate) fn hashed(&mut self, now: u64, hash: Option<u64>) {
-        self.checks.hashed(now, hash);
+    pub(crate) fn hashed(&mut self, now: u64, hash: Option<u64>, work_percent: u64) {
+        self.checks.hashed(now, hash, work_percent);
     }
 
     /// Returns the entry at which this store's state turned out to differ from the

@@ -88,3 +88,36 @@ fn all_spare_files_get_the_new_ending() {
     assert!(names.contains(&"wal-spare-19.seg".to_owned()), "{names:?}");
     assert!(names.iter().all(|name| name.ends_with(".seg")), "{names:?}");
 }
+
+/// Returns how many files a warm log creates for lone writes, if it is compacted after each `period` of them.
+/// Blocks and segments have an eighth of their usual size.
+fn files_for_a_lone_writer(period: u64, allowed: u64) -> usize {
+    const SEGMENT_BYTES: u64 = 4 << 20;
+    const WARM: Index = 20_000;
+
+    let disk = SimDisk::new(1);
+    disk.set_direct(true);
+    let mut wal = open_with(disk.mount(), SEGMENT_BYTES).expect("opens").0;
+    wal.preparer().allow_spares(allowed * SEGMENT_BYTES);
+
+    let mut made = 0;
+    for index in 1..=2 * WARM {
+        let compact = index.is_multiple_of(period).then(|| LogId::new(1, index - 1));
+        put(&mut wal, OwnedRecord { compact, ..one(1, 1, index, 1, 128) });
+        while wal.collect().expect("collects") {}
+        if wal.wants_segment() && wal.preparer().prepare().expect("has space") && index > WARM {
+            made += 1;
+        }
+    }
+    made
+}
+
+#[test]
+fn a_lone_writer_needs_no_new_segments() {
+    let step = crate::store::StoreConfig::new(StoreId(1)).compact_entries;
+    assert_eq!(files_for_a_lone_writer(step, 0), 0);
+
+    // With more data, compactions wait for checkpoints, and the machine allows a further file.
+    assert_eq!(files_for_a_lone_writer(7000, 1), 0);
+    assert!(files_for_a_lone_writer(7000, 0) > 0);
+}

@@ -162,7 +162,7 @@ fn by_default_the_log_between_checkpoints_follows_the_size_of_the_data() {
             (0..data).for_each(|key| _ = batch.put(Cf::Default, &[key], &vec![0; 1 << 20]));
         });
         let enough: u64 = enough << 20;
-        assert_eq!(keeper.spare_log_bytes(&engine) >> 20, (enough >> 20).saturating_sub(32));
+        assert_eq!(keeper.spare_log_bytes(&engine) >> 20, (enough >> 20) - 8);
 
         keeper.maintain(enough - 1, &engine).expect("fine");
         assert_eq!(keeper.durable(ID), index - 1, "not yet");

@@ -56,6 +56,8 @@ pub(super) struct BenchClient {
     spread: Option<u16>,
     slots: Vec<LoadSlot>,
     turn: usize,
+    /// Once all keys are written, writes choose among them at random instead of in turn.
+    is_random: bool,
     next: u64,
     rng: Rng,
     payload: Bytes,
@@ -75,6 +77,7 @@ impl BenchClient {
             spread: None,
             slots: vec![LoadSlot::default(); slots],
             turn: 0,
+            is_random: false,
             next: 1,
             rng,
             payload: noise.into(),
@@ -86,6 +89,18 @@ impl BenchClient {
     /// Makes the client use keys in all regions.
     pub(super) fn spread(&mut self) {
         self.spread = Some(self.rng.u16(..));
+    }
+
+    /// Gives the client this many keys, at least one for each request in flight.
+    pub(super) fn use_keys(&mut self, count: usize) {
+        (self.slots, self.is_random) = (vec![LoadSlot::default(); count], true);
+    }
+
+    /// Returns the keys that may exist, even if no write of them was acknowledged.
+    pub(super) fn touched(&self) -> impl Iterator<Item = Bytes> + '_ {
+        let may_exist =
+            |slot: &LoadSlot| slot.acknowledged.is_some() || slot.writing || !slot.open.is_empty();
+        (0..).zip(&self.slots).filter(move |(_, slot)| may_exist(slot)).map(|(n, _)| self.key(n))
     }
 
     /// Returns the keys that must exist, and which values they can have.
@@ -132,6 +147,9 @@ impl BenchClient {
     }
 
     fn put(&mut self, intended: Instant) -> LoadJob {
+        if self.is_random && self.is_filled() {
+            self.turn = self.rng.usize(..self.slots.len());
+        }
         let free = self.free(self.turn, |slot| !slot.writing && slot.reading == 0);
         self.turn = (free + 1) % self.slots.len();
         self.slots[free].writing = true;
@@ -147,7 +165,7 @@ impl BenchClient {
         LoadJob { kind: CallKind::Get, slot: free as u32, number: 0, intended }
     }
 
-    /// Returns an unused key. We have far more keys than requests, so this always succeeds.
+    /// Returns an unused key. There is a key for each request, so this always succeeds.
     fn free(&self, from: usize, is_free: impl Fn(&LoadSlot) -> bool) -> usize {
         let count = self.slots.len();
         let mut all = (from..from + count).map(|n| n % count);
@@ -229,6 +247,20 @@ mod tests {
         let slots: Vec<u32> = (0..64).map(|_| client.next(Workload::Put, now).slot).collect();
         assert_eq!(slots, (0..64).collect::<Vec<_>>());
         assert!(client.is_filled());
+    }
+
+    #[test]
+    fn a_given_number_of_keys_is_filled_in_turn_and_then_written_at_random() {
+        let mut client = client();
+        client.use_keys(1000);
+        let mut write = |_| {
+            let job = client.next(Workload::Put, Instant::now());
+            assert_eq!(client.answered(job, &JobResult::Done), Ok(()));
+            job.slot
+        };
+        assert!((0..1000).map(&mut write).eq(0..1000));
+        let later: Vec<u32> = (0..50).map(write).collect();
+        assert!(!later.is_sorted() && later.iter().max() > Some(&900), "{later:?}");
     }
 
     #[test]

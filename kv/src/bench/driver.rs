@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -35,7 +36,7 @@ pub(super) struct Answered {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Load {
+pub(super) struct Load<'a> {
     pub(super) workload: Workload,
     /// Requests in flight per client.
     pub(super) batch: usize,
@@ -43,18 +44,21 @@ pub(super) struct Load {
     pub(super) rate: Option<f64>,
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
+    /// Once this is set, no more requests are sent.
+    pub(super) interrupt: &'a AtomicBool,
 }
 
 /// Writes every key once, so that reads find something.
 pub(super) fn fill(
     port: &mut dyn Port,
     clients: &mut [BenchClient],
-    batch: usize,
+    load: Load<'_>,
 ) -> Result<(), BenchError> {
-    let mut driver = Driver::new(port, clients, Workload::Put, batch);
+    let mut driver = Driver::new(port, clients, Workload::Put, load.batch);
     loop {
+        let goes_on = !load.interrupt.load(Ordering::Relaxed);
         for who in 0..driver.clients.len() {
-            while !driver.clients[who].is_filled() && driver.is_free(who) {
+            while goes_on && !driver.clients[who].is_filled() && driver.is_free(who) {
                 driver.send(who, Instant::now())?;
             }
         }
@@ -72,17 +76,21 @@ pub(super) fn fill(
 pub(super) fn measure(
     port: &mut dyn Port,
     clients: &mut [BenchClient],
-    load: Load,
+    load: Load<'_>,
     progress: &mut ProgressLine,
 ) -> Result<Measured, BenchError> {
     let begin = Instant::now();
     let start = begin + load.warm_up;
-    let end = start + load.duration;
     let mut recorder = LatencyRecorder::new(start, load.duration).map_err(BenchError::Histogram)?;
     let mut driver = Driver::new(port, clients, load.workload, load.batch);
     let mut due = load.rate.map(|rate| Due { begin, rate, sent: 0 });
     loop {
         let now = Instant::now();
+        if load.interrupt.load(Ordering::Relaxed) {
+            recorder.end = recorder.end.min(now);
+        }
+
+        let end = recorder.end;
         if now < end {
             match &mut due {
                 None => driver.send_closed(now)?,
@@ -202,6 +210,7 @@ pub(super) struct LatencyRecorder {
     end: Instant,
     latencies: Histogram<u64>,
     steps: Vec<u64>,
+    worst: Vec<u64>,
     done: u64,
     errors: BTreeMap<String, u64>,
 }
@@ -217,6 +226,7 @@ impl LatencyRecorder {
             end: start + duration,
             latencies,
             steps: vec![0; steps],
+            worst: vec![0; steps],
             done: 0,
             errors: BTreeMap::new(),
         })
@@ -227,6 +237,10 @@ impl LatencyRecorder {
         if intended >= self.start {
             let nanos = u64::try_from((now - intended).as_nanos()).unwrap_or(u64::MAX);
             self.latencies.saturating_record(nanos);
+            let step = ((intended - self.start).as_nanos() / STEP.as_nanos()) as usize;
+            if let Some(worst) = self.worst.get_mut(step) {
+                *worst = nanos.max(*worst);
+            }
         }
         if now >= self.start && now < self.end {
             self.done += 1;
@@ -249,8 +263,11 @@ impl LatencyRecorder {
     }
 
     pub(super) fn finish(self) -> Measured {
-        let LatencyRecorder { start, end, latencies, steps, done, errors } = self;
+        let LatencyRecorder { start, end, latencies, mut steps, mut worst, done, errors } = self;
         let seconds = (end - start).as_secs_f64();
+        steps.truncate((end - start).as_nanos().div_ceil(STEP.as_nanos()) as usize);
+        worst.truncate(steps.len());
+
         let at = |percent: f64| latencies.value_at_percentile(percent);
         Measured {
             seconds,
@@ -259,6 +276,7 @@ impl LatencyRecorder {
             mean: latencies.mean(),
             percentiles: CURVE.iter().map(|&percent| (percent, at(percent))).collect(),
             timeline: steps.iter().map(|&n| n as f64 / STEP.as_secs_f64()).collect(),
+            worst,
             errors,
         }
     }
@@ -276,6 +294,8 @@ pub(super) struct Measured {
     pub(super) percentiles: Vec<(f64, u64)>,
     /// Requests per second over time.
     pub(super) timeline: Vec<f64>,
+    /// For each of those steps, the highest latency of the requests that were due in it, or 0.
+    pub(super) worst: Vec<u64>,
     pub(super) errors: BTreeMap<String, u64>,
 }
 
@@ -365,9 +385,10 @@ mod tests {
         }
     }
 
-    fn load(rate: Option<f64>) -> Load {
+    fn load(rate: Option<f64>) -> Load<'static> {
+        static NEVER: AtomicBool = AtomicBool::new(false);
         let (warm_up, duration) = (Duration::ZERO, Duration::from_millis(100));
-        Load { workload: Workload::Put, batch: 3, rate, warm_up, duration }
+        Load { workload: Workload::Put, batch: 3, rate, warm_up, duration, interrupt: &NEVER }
     }
 
     fn clients() -> Vec<BenchClient> {
@@ -398,7 +419,7 @@ mod tests {
     #[test]
     fn fill_writes_every_key() {
         let mut clients = clients();
-        fill(&mut Delayed::new(Duration::ZERO), &mut clients, 3).unwrap();
+        fill(&mut Delayed::new(Duration::ZERO), &mut clients, load(None)).unwrap();
         assert!(clients.iter().all(|client| client.written().count() == 64));
     }
 
@@ -416,6 +437,7 @@ mod tests {
         assert!(near(measured.at(50.0), 50), "{measured:?}");
         assert!(near(measured.at(99.0), 99), "{measured:?}");
         assert_eq!(measured.timeline[..3], [0.0, 1000.0, 0.0]);
+        assert_eq!(measured.worst[..2], [100_000_000, 0]);
     }
 
     #[test]

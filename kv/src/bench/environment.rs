@@ -75,7 +75,7 @@ fn existing(path: &Path) -> Option<std::path::PathBuf> {
     path.ancestors().find_map(|path| path.canonicalize().ok())
 }
 
-const NAME: &str = "floor.log";
+pub(super) const NAME: &str = "floor.log";
 const BLOCK: [u8; 4096] = [0x5a; 4096];
 /// Measure at most this many syncs.
 const SYNCS: usize = 256;

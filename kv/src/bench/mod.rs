@@ -30,6 +30,7 @@
 //! |---|---|
 //! | this one | options and the main procedure |
 //! | `cluster` | an in-process cluster |
+//! | `directory` | its files, which are deleted afterwards |
 //! | `client` | generating requests and checking the results |
 //! | `driver` | sending requests and measuring latencies |
 //! | `wire` | connections to a store, and the final verification |
@@ -38,6 +39,7 @@
 
 mod client;
 mod cluster;
+mod directory;
 mod driver;
 mod environment;
 mod page;
@@ -48,6 +50,8 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{ValueEnum, value_parser};
@@ -56,14 +60,14 @@ use raftstore::disk::WriteRoute;
 
 use crate::bench::client::BenchClient;
 use crate::bench::cluster::Direct;
-use crate::bench::driver::{Load, Port, ProgressLine};
+use crate::bench::directory::Data;
+use crate::bench::driver::{Load, Measured, Port, ProgressLine};
 use crate::bench::environment::{Environment, Floor};
 use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
 use crate::client::connection::Credentials;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::ConnectArgs;
-use crate::options::comes_with_volume;
 use crate::store::directory_opener;
 use crate::text;
 
@@ -105,14 +109,18 @@ pub enum BenchError {
     /// From the final verification.
     #[error("{0} keys LOST an acknowledged write")]
     Missing(usize),
+    /// A signal has ended the run. The results cover the time until then.
+    #[error("the benchmark was interrupted")]
+    Interrupted,
 }
 
 impl BenchError {
-    /// Returns 4 if a write was lost, and otherwise 1.
+    /// Returns 4 if a write was lost, 130 after a signal, and otherwise 1.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
             BenchError::Lost(_) | BenchError::Missing(_) => 4,
+            BenchError::Interrupted => 130,
             _ => 1,
         }
     }
@@ -122,6 +130,8 @@ impl BenchError {
 pub(super) const PAYLOAD_MIN: usize = 16;
 const CLIENTS_MAX: u16 = 8192;
 const BATCH_MAX: u16 = 4096;
+/// The clients need about 50 bytes for each key.
+pub(crate) const KEYS_MAX: u32 = 50_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
@@ -211,6 +221,17 @@ impl BenchOptions {
         Ok(())
     }
 
+    /// Checks that each request in flight can have a key of its own.
+    pub(crate) fn check_keys(&self, keys: u32) -> Result<(), String> {
+        let clients = self.clients.iter().copied().max().unwrap_or(0);
+        match u32::from(clients) * u32::from(self.batch) {
+            least if keys < least => Err(format!(
+                "--keys must be at least {least}, since that many requests are in flight"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Describes the measurement for the results.
     #[must_use]
     pub fn subject(&self) -> String {
@@ -238,20 +259,26 @@ fn payload(text: &str) -> Result<u32, String> {
 /// Runs the benchmark and prints the results. If writes were lost, the results are complete, but
 /// this still returns an error.
 pub fn run(options: &BenchOptions) -> Result<(), BenchError> {
-    run_with(options, WriteRoute::default(), None, &ConnectArgs::default())
+    run_with(options, &BenchExtras::default())
 }
 
-/// Like [`run`], with the route for synced logs and the number of regions in this process, and the
-/// password and authority for stores elsewhere.
-pub(crate) fn run_with(
-    options: &BenchOptions,
-    route: WriteRoute,
-    regions: Option<u16>,
-    connect: &ConnectArgs,
-) -> Result<(), BenchError> {
+/// What the program adds to [`BenchOptions`], which can't get new fields.
+#[derive(Debug, Default)]
+pub(crate) struct BenchExtras {
+    /// For synced logs in this process.
+    pub(crate) route: WriteRoute,
+    pub(crate) regions: Option<u16>,
+    pub(crate) keys: Option<u32>,
+    /// The password and the authority for stores elsewhere.
+    pub(crate) connect: ConnectArgs,
+    /// Ends the run early once it is set.
+    pub(crate) interrupt: Arc<AtomicBool>,
+}
+
+pub(crate) fn run_with(options: &BenchOptions, extras: &BenchExtras) -> Result<(), BenchError> {
     let report = match &options.addr[..] {
-        [] => in_process(options, route, regions)?,
-        addresses => elsewhere(options, addresses, connect)?,
+        [] => in_process(options, extras)?,
+        addresses => elsewhere(options, addresses, extras)?,
     };
     write(options.json.as_deref(), || format!("{:#}\n", report.json()))?;
     write(options.html.as_deref(), || report.html())?;
@@ -259,6 +286,7 @@ pub(crate) fn run_with(
     // The results are already in the files, so it doesn't matter if stdout is closed.
     let _ = out.write_all(report.table().as_bytes()).and_then(|()| out.flush());
     match report.verdict.wrong.len() {
+        0 if extras.interrupt.load(Ordering::Relaxed) => Err(BenchError::Interrupted),
         0 => Ok(()),
         lost => Err(BenchError::Missing(lost)),
     }
@@ -270,57 +298,13 @@ fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), Bench
     fs::write(path, text()).map_err(failed)
 }
 
-/// Deleted when dropped.
-struct Data(PathBuf);
-
-impl Data {
-    fn create(path: &Path) -> Result<Data, BenchError> {
-        let failed = |source| BenchError::File { path: path.to_owned(), source };
-        fs::create_dir_all(path).map_err(failed)?;
-        if !Data::entries(path).map_err(failed)?.is_empty() {
-            return Err(BenchError::NotEmpty(path.to_owned()));
-        }
-        Ok(Data(path.to_owned()))
-    }
-
-    /// Lists the directory, without what the volume came with.
-    fn entries(path: &Path) -> io::Result<Vec<fs::DirEntry>> {
-        let mut entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
-        entries.retain(|entry| !comes_with_volume(&entry.file_name().to_string_lossy()));
-        Ok(entries)
-    }
-
-    fn remove(&self) -> io::Result<()> {
-        for entry in Data::entries(&self.0)? {
-            let remove =
-                if entry.file_type()?.is_dir() { fs::remove_dir_all } else { fs::remove_file };
-            remove(entry.path())?;
-        }
-        match fs::remove_dir(&self.0) {
-            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
-            removed => removed,
-        }
-    }
-}
-
-impl Drop for Data {
-    fn drop(&mut self) {
-        if let Err(error) = self.remove() {
-            log::warn!("{}: {error}", self.0.display());
-        }
-    }
-}
-
-fn in_process(
-    options: &BenchOptions,
-    route: WriteRoute,
-    regions: Option<u16>,
-) -> Result<BenchReport, BenchError> {
-    let data = Data::create(&options.data)?;
-    let environment = Environment::read(&data.0);
-    let floor = floor(&data.0)?;
+fn in_process(options: &BenchOptions, extras: &BenchExtras) -> Result<BenchReport, BenchError> {
+    let BenchExtras { route, regions, keys, .. } = *extras;
+    let _data = Data::create(&options.data)?;
+    let environment = Environment::read(&options.data);
+    let floor = floor(&options.data)?;
     let stores = u64::from(options.stores);
-    let cluster = LocalCluster::start(&data.0, stores, options.sync, |store| {
+    let cluster = LocalCluster::start(&options.data, stores, options.sync, |store| {
         if options.sync == Sync::Always {
             store.open_disk = directory_opener(route);
         }
@@ -335,7 +319,7 @@ fn in_process(
         }
     };
     let measured = (cluster.split(regions.unwrap_or(1)).map_err(BenchError::from))
-        .and_then(|()| measure(options, &address, credentials, regions.is_some(), &mut connect));
+        .and_then(|()| measure(options, extras, &address, credentials, &mut connect));
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
@@ -346,7 +330,7 @@ fn in_process(
     };
     let subject = format!("{route} log, {regions}{}", options.subject());
     let options = options.clone();
-    Ok(BenchReport { options, environment, subject, floor: Some(floor), points, verdict })
+    Ok(BenchReport { options, keys, environment, subject, floor: Some(floor), points, verdict })
 }
 
 fn floor(path: &Path) -> Result<Floor, BenchError> {
@@ -356,10 +340,10 @@ fn floor(path: &Path) -> Result<Floor, BenchError> {
 fn elsewhere(
     options: &BenchOptions,
     names: &[String],
-    args: &ConnectArgs,
+    extras: &BenchExtras,
 ) -> Result<BenchReport, BenchError> {
-    let credentials =
-        &Credentials::read(args).map_err(|error| BenchError::System(io::Error::other(error)))?;
+    let credentials = &Credentials::read(&extras.connect)
+        .map_err(|error| BenchError::System(io::Error::other(error)))?;
     let addresses: Vec<SocketAddr> =
         names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
     let environment = Environment::read(Path::new("."));
@@ -371,9 +355,17 @@ fn elsewhere(
     let mut connect = |clients| -> Result<Box<dyn Port>, BenchError> {
         Ok(Box::new(Wire::connect(&addresses, credentials, clients)?))
     };
-    let (points, verdict) = measure(options, &addresses, credentials, false, &mut connect)?;
+    let (points, verdict) = measure(options, extras, &addresses, credentials, &mut connect)?;
     let (subject, options) = (format!("{}, {synced}", options.subject()), options.clone());
-    Ok(BenchReport { options, environment, subject, floor: None, points, verdict })
+    Ok(BenchReport {
+        options,
+        keys: extras.keys,
+        environment,
+        subject,
+        floor: None,
+        points,
+        verdict,
+    })
 }
 
 fn resolve(name: &str) -> Result<SocketAddr, BenchError> {
@@ -387,43 +379,35 @@ type Connect<'a, 'p> = &'a mut dyn FnMut(usize) -> Result<Box<dyn Port + 'p>, Be
 /// Measures each combination of clients and value sizes, and verifies the data that was written.
 fn measure(
     options: &BenchOptions,
+    extras: &BenchExtras,
     addresses: &[SocketAddr],
     credentials: &Credentials,
-    is_spread: bool,
     connect: Connect<'_, '_>,
 ) -> Result<(Vec<Point>, StoreCheck), BenchError> {
     let (mut points, mut verdict) = (Vec::new(), StoreCheck::default());
-    let batch = usize::from(options.batch);
-    let load = Load {
-        workload: options.workload,
-        batch,
-        rate: options.rate.map(f64::from),
-        warm_up: options.warm_up,
-        duration: options.duration,
-    };
+    // Preferably not the store that we write to.
+    let reader = addresses[addresses.len() - 1];
     let sizes = options.payload.iter();
     for (&payload, &count) in sizes.flat_map(|size| options.clients.iter().map(move |n| (size, n)))
     {
+        if extras.interrupt.load(Ordering::Relaxed) {
+            break;
+        }
         let count = usize::from(count);
-        // Part of all keys, to tell them apart from those of previous runs.
-        let run = fastrand::u64(..);
-        let client = |n| BenchClient::new(run, n, batch, payload as usize);
-        let mut clients: Vec<BenchClient> = (0..count).map(client).collect();
-        if is_spread {
-            clients.iter_mut().for_each(BenchClient::spread);
-        }
-        let mut port = connect(count)?;
-        if matches!(options.workload, Workload::Get | Workload::Mixed) {
-            driver::fill(&mut *port, &mut clients, batch)?;
-        }
-        let name = format!("{count} clients, {payload} B");
-        let mut progress = ProgressLine::new(&name, options.duration);
-        let measured = driver::measure(&mut *port, &mut clients, load, &mut progress);
-        progress.finish();
-        points.push(Point { clients: count, payload, measured: measured? });
-        drop(port);
-        // Preferably not the store that we write to.
-        let reader = addresses[addresses.len() - 1];
+        let mut clients = new_clients(options, extras, count, payload);
+        let measured = match drive(options, extras, &mut *connect(count)?, &mut clients, payload) {
+            Ok(measured) => measured,
+            // The keys are evidence.
+            Err(error @ BenchError::Lost(_)) => return Err(error),
+            Err(error) => {
+                if let Err(why) = wire::remove(reader, credentials, &clients) {
+                    log::warn!("could not delete the keys that begin with `bench:`: {why}");
+                }
+                return Err(error);
+            }
+        };
+        points.extend(measured.map(|measured| Point { clients: count, payload, measured }));
+
         let found = wire::verify(reader, credentials, &clients)?;
         verdict.acknowledged += found.acknowledged;
         verdict.keys += found.keys;
@@ -433,4 +417,56 @@ fn measure(
         }
     }
     Ok((points, verdict))
+}
+
+fn new_clients(
+    options: &BenchOptions,
+    extras: &BenchExtras,
+    count: usize,
+    payload: u32,
+) -> Vec<BenchClient> {
+    // Part of all keys, to tell them apart from those of previous runs.
+    let run = fastrand::u64(..);
+    let client = |number| {
+        let mut client = BenchClient::new(run, number, options.batch.into(), payload as usize);
+        if extras.regions.is_some() {
+            client.spread();
+        }
+        if let Some(keys) = extras.keys {
+            client.use_keys((keys as usize + number) / count);
+        }
+        client
+    };
+    (0..count).map(client).collect()
+}
+
+/// Fills the keys if that is needed, and runs the load. Returns `None` after an early interrupt.
+fn drive(
+    options: &BenchOptions,
+    extras: &BenchExtras,
+    port: &mut dyn Port,
+    clients: &mut [BenchClient],
+    payload: u32,
+) -> Result<Option<Measured>, BenchError> {
+    /// Filling isn't measured, so it keeps about this much in flight.
+    const FILL_BYTES: usize = 256 << 10;
+
+    let load = Load {
+        workload: options.workload,
+        batch: options.batch.into(),
+        rate: options.rate.map(f64::from),
+        warm_up: options.warm_up,
+        duration: options.duration,
+        interrupt: &extras.interrupt,
+    };
+    let name = format!("{} clients, {payload} B", clients.len());
+    let mut progress = ProgressLine::new(&name, options.duration);
+
+    if extras.keys.is_some() || matches!(options.workload, Workload::Get | Workload::Mixed) {
+        let batch = load.batch.max(FILL_BYTES / (payload as usize + 256) / clients.len());
+        driver::fill(port, clients, Load { batch, ..load })?;
+    }
+    let measured = driver::measure(port, clients, load, &mut progress);
+    progress.finish();
+    Ok(Some(measured?).filter(|measured| measured.seconds > 0.0))
 }

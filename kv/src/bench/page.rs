@@ -48,13 +48,21 @@ impl BenchReport {
             let _ = writeln!(page, "<p class=\"warning\">{line}</p>");
         }
         let note = escape(self.sync());
+        let rates = Axis { label: "requests/s", scale: Scale::Linear, ticks: None };
         let charts = [
             ("Throughput against clients", self.throughput()),
             ("Latency against clients", self.latency()),
             ("Latency curve", self.curve()),
-            ("Throughput over time", self.timeline()),
+            ("Throughput over time", self.timeline(rates, |it| it.timeline.clone())),
         ];
-        for (title, chart) in charts {
+        // A closed loop hides how long a stall lasts for the requests that it doesn't send.
+        let over_time = self.options.rate.map(|_| {
+            let y =
+                Axis { label: "worst latency of each 0.1 s, ms", scale: Scale::Log, ticks: None };
+            let millis = |it: &Measured| it.worst.iter().map(|nanos| *nanos as f64 / 1e6).collect();
+            ("Latency over time", self.timeline(y, millis))
+        });
+        for (title, chart) in charts.into_iter().chain(over_time) {
             let _ = writeln!(page, "<h2>{title} <small>({note})</small></h2>\n{}", chart.svg());
         }
         self.write_table(&mut page);
@@ -140,18 +148,18 @@ impl BenchReport {
         }
     }
 
-    fn timeline(&self) -> Chart {
+    fn timeline(&self, y: Axis, values: impl Fn(&Measured) -> Vec<f64>) -> Chart {
         let series = self.points.iter().map(|point @ Point { measured, .. }| {
             let steps = (0..).map(|n| f64::from(n) * STEP.as_secs_f64());
             Series {
                 name: self.point_named(point),
-                points: steps.zip(measured.timeline.iter().copied()).collect(),
+                points: steps.zip(values(measured)).collect(),
                 is_dashed: false,
             }
         });
         Chart {
             x: Axis { label: "seconds", scale: Scale::Linear, ticks: None },
-            y: Axis { label: "requests/s", scale: Scale::Linear, ticks: None },
+            y,
             series: series.collect(),
         }
     }

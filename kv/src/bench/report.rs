@@ -11,6 +11,8 @@ use super::wire::StoreCheck;
 
 pub(super) struct BenchReport {
     pub(super) options: BenchOptions,
+    /// The option `--keys`.
+    pub(super) keys: Option<u32>,
     pub(super) environment: Environment,
     /// See [`BenchOptions::subject`].
     pub(super) subject: String,
@@ -46,7 +48,8 @@ impl BenchReport {
         };
         let name = workload.name();
         let subject = &self.subject;
-        format!("{name}: {subject}; {batch} in flight per client, {pace}")
+        let keys = self.keys.map(|keys| format!("{keys} keys, ")).unwrap_or_default();
+        format!("{name}: {subject}; {keys}{batch} in flight per client, {pace}")
     }
 
     pub(super) fn floor_line(&self) -> String {
@@ -123,6 +126,7 @@ impl BenchReport {
             "subject": self.subject,
             "sync": self.sync(),
             "batch": batch,
+            "keys": self.keys,
             "rate_per_s": rate,
             "duration_s": duration.as_secs_f64(),
             "warm_up_s": warm_up.as_secs_f64(),
@@ -157,6 +161,7 @@ impl BenchReport {
             "latency_ns": curve.map(|(at, ns)| json!({ "percent": at, "ns": ns })).collect::<Vec<_>>(),
             "timeline_step_s": STEP.as_secs_f64(),
             "timeline_per_s": measured.timeline,
+            "timeline_worst_ns": measured.worst,
             "errors": measured.errors,
         })
     }

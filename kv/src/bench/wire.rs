@@ -221,7 +221,7 @@ pub(super) fn verify(
         verdict.acknowledged += client.acknowledged;
         let written: Vec<Expected> = client.written().collect();
         for expected in written.chunks(KEYS) {
-            ask(&mut store, b"MGET", expected)?;
+            ask(&mut store, b"MGET", expected.iter().map(|expected| &expected.key))?;
             for expected in expected {
                 let value = store.next_reply().map_err(failed)?;
                 verdict.keys += 1;
@@ -232,7 +232,7 @@ pub(super) fn verify(
     Ok(verdict)
 }
 
-/// Deletes every key that was written.
+/// Deletes every key that may have been written.
 pub(super) fn remove(
     address: SocketAddr,
     credentials: &Credentials,
@@ -240,8 +240,8 @@ pub(super) fn remove(
 ) -> Result<(), BenchError> {
     let mut store = connect(address, credentials)?;
     for client in clients {
-        let written: Vec<Expected> = client.written().collect();
-        written.chunks(KEYS).try_for_each(|expected| ask(&mut store, b"DEL", expected))?;
+        let keys: Vec<Bytes> = client.touched().collect();
+        keys.chunks(KEYS).try_for_each(|keys| ask(&mut store, b"DEL", keys.iter()))?;
     }
     Ok(())
 }
@@ -271,8 +271,12 @@ fn connect(address: SocketAddr, credentials: &Credentials) -> Result<AdminConnec
     })
 }
 
-fn ask(store: &mut AdminConnection, command: &[u8], keys: &[Expected]) -> Result<(), BenchError> {
-    let keys = keys.iter().map(|expected| &expected.key[..]);
+fn ask<'a>(
+    store: &mut AdminConnection,
+    command: &'a [u8],
+    keys: impl Iterator<Item = &'a Bytes>,
+) -> Result<(), BenchError> {
+    let keys = keys.map(|key| &key[..]);
     let words: Vec<&[u8]> = std::iter::once(command).chain(keys).collect();
     store.ask(&words).map(drop).map_err(failed)
 }

@@ -21,7 +21,7 @@ use super::salvage::SalvageArgs;
 use super::saved::{Changes, REMEMBERED};
 use super::variables::{self, Variables};
 use super::wal::WalArgs;
-use crate::bench::{BenchOptions, REGIONS_MAX, Sync};
+use crate::bench::{BenchOptions, KEYS_MAX, REGIONS_MAX, Sync};
 use crate::compat::args::explain_removed;
 use crate::memory::MEMORY_LEAST;
 use crate::options::{self, ConnectArgs};
@@ -171,6 +171,8 @@ pub(super) struct Invocation {
     pub(super) connect: ConnectArgs,
     /// Only for `bench`.
     pub(super) regions: Option<u16>,
+    /// Only for `bench`.
+    pub(super) keys: Option<u32>,
     pub(super) changes: Changes,
     /// Only for `restore`.
     pub(super) cluster_id: Option<u64>,
@@ -189,6 +191,7 @@ impl From<CliCommand> for Invocation {
             zone: None,
             connect: ConnectArgs::default(),
             regions: None,
+            keys: None,
             cluster_id: None,
             salvage: None,
             warnings: Vec::new(),
@@ -249,6 +252,12 @@ pub(super) fn program() -> clap::Command {
          each key's region",
     );
 
+    let keys = Arg::new("keys").long("keys").value_name("N");
+    let keys = keys.value_parser(value_parser!(u32).range(1..=i64::from(KEYS_MAX))).help(
+        "Write this many keys first, and send each request to a random one. More keys make larger \
+         checkpoints [default: at least 64 for each client]",
+    );
+
     let connect = <ConnectArgs as clap::Args>::augment_args(clap::Command::new("connect"));
     let unset = Arg::new("unset").long("unset").value_name("OPTION,...").action(ArgAction::Append);
     let unset = unset.value_delimiter(',').value_parser(REMEMBERED);
@@ -271,6 +280,7 @@ pub(super) fn program() -> clap::Command {
         "bench" => command
             .arg(wal.clone().conflicts_with("addr"))
             .arg(&regions)
+            .arg(&keys)
             .args(connect.get_arguments()),
         _ => command,
     });
@@ -336,6 +346,10 @@ impl Invocation {
         };
         let cluster_id = own.try_get_one("cluster_id").ok().flatten().copied();
         let regions = own.try_get_one("regions").ok().flatten().copied();
+        let keys = own.try_get_one("keys").ok().flatten().copied();
+        if let (CliCommand::Bench(bench), Some(keys)) = (&command, keys) {
+            bench.check_keys(keys).map_err(|why| conflict(name, why))?;
+        }
         let changes = Changes::of_matches(own);
         let salvage = SalvageArgs::of(own);
         Ok(Invocation {
@@ -345,6 +359,7 @@ impl Invocation {
             zone,
             connect,
             regions,
+            keys,
             changes,
             cluster_id,
             salvage,

@@ -7,6 +7,7 @@
 //! | 2 | invalid command line or configuration, which a restart can't cure |
 //! | 3 | data is missing or damaged; nothing was modified |
 //! | 4 | `bench` has detected the loss of an acknowledged write |
+//! | 130 | a signal has ended `bench` early, or a second signal has ended the program at once |
 //!
 //! ```
 //! use kv::cli::{CliCommand, Peers, PeersError, ServerArgs, WalAction, WalArgs};

@@ -3,11 +3,13 @@
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::args::{CliCommand, Invocation, program};
 use super::error::RunError;
 use super::output::Console;
-use crate::bench;
+use crate::bench::{self, BenchError, BenchExtras, BenchOptions};
 use crate::text::one_line;
 
 /// Runs the program with this command line, which starts with the program's name.
@@ -47,19 +49,12 @@ fn carry_out(invocation: Invocation) -> ExitCode {
         CliCommand::Ctl(ctl) => super::ctl_usage::after_mistake(&ctl.words).unwrap_or_default(),
         _ => String::new(),
     };
-    let wal = invocation.wal;
     let outcome = match invocation.command.clone() {
         CliCommand::Cluster(args) => super::cluster::run(&args.data, invocation),
         CliCommand::Server(args) => super::server::run(&args.data, invocation),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
-        CliCommand::Bench(options) => bench::run_with(
-            &options,
-            wal.unwrap_or_default(),
-            invocation.regions,
-            &invocation.connect,
-        )
-        .map_err(RunError::Bench),
+        CliCommand::Bench(options) => run_bench(&options, &invocation).map_err(RunError::Bench),
         CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
         CliCommand::Restore(args) => {
             super::restore::restore(&args, &invocation).map_err(RunError::Restore)
@@ -85,4 +80,20 @@ fn carry_out(invocation: Invocation) -> ExitCode {
     };
     errors.finish();
     code
+}
+
+/// Runs the benchmark, which cleans up after Ctrl-C.
+fn run_bench(options: &BenchOptions, invocation: &Invocation) -> Result<(), BenchError> {
+    let extras = BenchExtras {
+        route: invocation.wal.unwrap_or_default(),
+        regions: invocation.regions,
+        keys: invocation.keys,
+        connect: invocation.connect.clone(),
+        interrupt: Arc::default(),
+    };
+
+    let interrupt = Arc::clone(&extras.interrupt);
+    let stop = move || interrupt.store(true, Ordering::Relaxed);
+    super::system::on_stop(stop).map_err(BenchError::System)?;
+    bench::run_with(options, &extras)
 }

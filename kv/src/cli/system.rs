@@ -84,6 +84,12 @@ pub(crate) fn on_signals(
     Ok(())
 }
 
+/// Like [`on_signals`], for a program with nothing to reload. `SIGHUP` stops it too, except under `nohup`.
+pub(super) fn on_stop(stop: impl Fn() + Clone + Send + 'static) -> io::Result<()> {
+    let hang_up = (!is_ignored(SIGHUP)).then(|| stop.clone());
+    on_signals(move || hang_up.iter().for_each(|stop| stop()), stop)
+}
+
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }

@@ -6,8 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use harness::processes::{LONG, Ports, RedisClient, RedisReply, wait_for};
+use harness::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_for};
 use kv::bench::{LocalCluster, Sync};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -120,6 +121,70 @@ fn running_stores_are_measured_and_cleaned_up() {
     let mut client = RedisClient::open(cluster.address(), LONG).unwrap();
     assert_eq!(client.ask("DBSIZE"), RedisReply::Integer(0), "its keys are removed");
     cluster.stop().unwrap();
+}
+
+#[test]
+fn a_given_number_of_keys_is_filled_and_the_page_shows_latency_over_time() {
+    let dir = TempDir::new().unwrap();
+    let args = ["put", "--keys", "1000", "--clients", "3", "--rate", "100", "--html", "page.html"];
+    let (code, table, errors) = bench(dir.path(), &args);
+    assert_eq!(code, Some(0), "{errors}");
+    assert!(table.contains("writes on 1000 keys: none is missing"), "{table}");
+    assert!(
+        fs::read_to_string(dir.path().join("page.html")).unwrap().contains("Latency over time")
+    );
+
+    let (code, _, errors) = bench(dir.path(), &["--keys", "11", "--clients", "3", "--batch", "4"]);
+    assert!(code == Some(2) && errors.contains("--keys must be at least 12"), "{errors}");
+}
+
+/// Starts a long `raftkv bench`, and returns once `has_begun` holds.
+fn start_bench(dir: &Path, args: &[&str], mut has_begun: impl FnMut() -> bool) -> ChildProcess {
+    let all = ["bench", "--clients", "2", "--duration", "600"].iter().chain(args);
+    let all: Vec<_> = all.map(ToString::to_string).collect();
+    let process = ChildProcess::start(Path::new(PROGRAM), &all, &dir.join("log")).unwrap();
+    wait_for("the benchmark", LONG, || has_begun().then_some(())).unwrap();
+    process
+}
+
+fn interrupt(mut process: ChildProcess) {
+    process.signal(Signal::INT).unwrap();
+    assert_eq!(wait_for("its end", LONG, || process.ended()).unwrap().code(), Some(130));
+}
+
+#[test]
+fn an_interrupted_run_leaves_no_keys() {
+    let dir = TempDir::new().unwrap();
+    let cluster = LocalCluster::start(&dir.path().join("data"), 1, Sync::Always, |_| {}).unwrap();
+    let mut client = RedisClient::open(cluster.address(), LONG).unwrap();
+    let mut has_keys = || client.ask("DBSIZE") != RedisReply::Integer(0);
+
+    // During the load, and while it fills the keys.
+    for keys in ["2", "1000000"] {
+        let args = ["put", "--addr", &cluster.address().to_string(), "--keys", keys];
+        interrupt(start_bench(dir.path(), &args, &mut has_keys));
+        assert!(!has_keys());
+    }
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn a_run_takes_over_the_directory_of_a_killed_one_and_deletes_it_after_a_signal() {
+    let dir = TempDir::new().unwrap();
+    let data = dir.path().join("data");
+    let args = ["--data", data.to_str().unwrap()];
+    let is_refused = |why| bench(dir.path(), &args).2.contains(why);
+
+    let first = start_bench(dir.path(), &args, || data.join("store3").exists());
+    assert!(is_refused("another benchmark is using"));
+    drop(first);
+
+    fs::write(data.join("precious"), "x").unwrap();
+    assert!(is_refused("is not empty"));
+    fs::rename(data.join("precious"), data.join("store3/old")).unwrap();
+
+    interrupt(start_bench(dir.path(), &args, || !data.join("store3/old").exists()));
+    assert!(!data.exists());
 }
 
 /// Starts a server that acknowledges all writes, and forgets them.

@@ -7,7 +7,9 @@ use benches::cells::{noise, warn_if_busy};
 use benches::cluster::{CoreCluster, Propose, fast_config};
 use benches::idle::quiet_config;
 use benches::internal::{self_timed, timed};
-use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use criterion::{
+    BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main,
+};
 use raft::NodeId;
 use raft::quorum::{Joint, Majority};
 
@@ -15,6 +17,7 @@ use raft::quorum::{Joint, Majority};
 pub(crate) fn commit(c: &mut Criterion) {
     warn_if_busy();
     let mut group = c.benchmark_group("core/commit");
+    group.sampling_mode(SamplingMode::Flat);
     for nodes in [1, 3, 5] {
         for payload in [16, 256, 4096] {
             // The ladder of `cargo headline` has a column for 512.
@@ -37,16 +40,19 @@ pub(crate) fn commit(c: &mut Criterion) {
 /// of the round.
 pub(crate) fn propose(c: &mut Criterion) {
     let mut group = c.benchmark_group("core/propose");
+    group.sampling_mode(SamplingMode::Flat);
     for payload in [16, 256, 4096] {
         for batch in [1, 64, 1024] {
-            let mut cluster = CoreCluster::new(3, Propose::Each, fast_config);
+            // Reading the clock takes as long as a proposal, so several leaders share one reading.
+            let new = |_| CoreCluster::new(3, Propose::Each, fast_config);
+            let mut clusters: Vec<_> = (0..32_usize.div_ceil(batch)).map(new).collect();
             let bytes = noise(payload, 1);
             group.throughput(work(payload, batch));
             group.bench_function(
                 BenchmarkId::new(format!("p{payload}"), format!("b{batch}")),
                 |b| {
                     b.iter_custom(self_timed(|rounds| {
-                        offered(&mut cluster, &bytes, batch, rounds)
+                        offered(&mut clusters, &bytes, batch, rounds)
                     }));
                 },
             );
@@ -60,13 +66,21 @@ fn work(payload: usize, batch: usize) -> Throughput {
 }
 
 /// The time for proposing the entries of this many rounds.
-fn offered(cluster: &mut CoreCluster, payload: &[u8], batch: usize, rounds: u64) -> Duration {
-    let mut elapsed = Duration::ZERO;
-    for _ in 0..rounds {
+fn offered(clusters: &mut [CoreCluster], payload: &[u8], batch: usize, rounds: u64) -> Duration {
+    let (mut elapsed, count) = (Duration::ZERO, clusters.len());
+    for done in (0..rounds).step_by(count) {
+        let clusters = &mut clusters[..count.min((rounds - done) as usize)];
         let start = Instant::now();
-        cluster.offer(payload, batch);
+        clusters.iter_mut().for_each(|cluster| cluster.offer(payload, batch));
         elapsed += start.elapsed();
-        cluster.settle();
+
+        for cluster in clusters {
+            cluster.settle();
+            // Together, the logs must fit into the same cache as a single one.
+            if count > 1 && done.is_multiple_of(2048) {
+                cluster.compact();
+            }
+        }
     }
     elapsed
 }

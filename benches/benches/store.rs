@@ -58,11 +58,17 @@ pub(crate) fn disks(dir: &Path) -> Vec<(Disks, Vec<WriteRoute>)> {
 
 /// Returns the cost of each benchmark that has run, by its id.
 pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Cost> {
+    commit_over(c, 0.0)
+}
+
+/// Like [`commit`], but each sample covers at least this share of the time between two compactions,
+/// or with a database, between two checkpoints.
+pub(crate) fn commit_over(c: &mut Criterion, share: f64) -> BTreeMap<String, Cost> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let disks = disks(dir);
-    let mut costs = commit_on(c, "log/commit", Rung::Log, dir, &disks);
-    costs.extend(commit_on(c, "kv/commit", Rung::KeyValue, dir, &disks));
-    costs.extend(commit_on(c, "store/commit", Rung::LogOneByOne, dir, &disks));
+    let mut costs = commit_on(c, "log/commit", Rung::Log, dir, &disks, share);
+    costs.extend(commit_on(c, "kv/commit", Rung::KeyValue, dir, &disks, share));
+    costs.extend(commit_on(c, "store/commit", Rung::LogOneByOne, dir, &disks, share));
     costs
 }
 
@@ -72,6 +78,7 @@ fn commit_on(
     rung: Rung,
     dir: &Path,
     disks: &[(Disks, Vec<WriteRoute>)],
+    share: f64,
 ) -> BTreeMap<String, Cost> {
     let mut group = c.benchmark_group(name);
     let settings = disks.iter().flat_map(|(disks, routes)| {
@@ -106,8 +113,11 @@ fn commit_on(
                 let parameter = format!("p{PAYLOAD}/w{window}{suffix}");
                 group.bench_function(BenchmarkId::new(route.name(), &parameter), |b| {
                     let stores = stores.get_or_insert_with(|| start(route));
+                    let least = (share * rung.cycle(window, PAYLOAD) / window as f64).ceil() as u64;
                     b.iter_custom(self_timed(|rounds| {
-                        stores.commit(window, rounds * window as u64)
+                        let all = rounds.max(least);
+                        let time = stores.commit(window, all * window as u64);
+                        time.mul_f64(rounds as f64 / all as f64)
                     }));
                 });
                 if let Some(cost) = stores.as_mut().and_then(|stores| stores.take_cost(window)) {

@@ -17,6 +17,8 @@ use crate::{core, store};
 /// The filter that selects these benchmarks.
 pub const FILTER: &str = "headline";
 
+const SAMPLES: usize = 10;
+
 /// Follows the table.
 const LEGEND: &str = "\
 - `core` is Raft alone, without disks: `n3` has three nodes, and `b64` takes 64 entries at a time.
@@ -83,14 +85,17 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         .warm_up_time(Duration::from_millis(400))
         .measurement_time(Duration::from_millis(2500))
         .nresamples(10_000)
-        .sample_size(10)
+        .sample_size(SAMPLES)
         .output_directory(&home)
         .configure_from_args()
         .with_filter(format!("^({})$", names.join("|")))
         .without_plots();
     core::propose(&mut criterion);
     core::commit(&mut criterion);
-    let costs = store::commit(&mut criterion);
+    // Whoever sets a time may want it to be shorter than a cycle of the background work.
+    let has_time = std::env::args().any(|argument| argument.starts_with("--measurement-time"));
+    let costs =
+        store::commit_over(&mut criterion, if has_time { 0.0 } else { 1.0 / SAMPLES as f64 });
 
     let mut rows = Vec::new();
     for (id, name) in ids.iter().zip(names) {
@@ -120,20 +125,19 @@ fn results_of(home: &Path, id: &Id) -> PathBuf {
     home.join(id.each_ref().map(|part| part.replace('/', "_")).join("/")).join("new")
 }
 
-/// Reads the entries per iteration, and the median time between the bounds of its interval.
+/// Reads the entries per iteration, and the mean time between the bounds of its interval. All samples
+/// have the same number of iterations, so that is all time divided by all of them, stalls included.
 fn read(results: &Path) -> Result<(u64, [f64; 3]), Box<dyn Error>> {
     let json = |file: &str| -> Result<Value, Box<dyn Error>> {
         Ok(serde_json::from_slice(&fs::read(results.join(file))?)?)
     };
 
     let entries = json("benchmark.json")?["throughput"]["ElementsAndBytes"]["elements"].as_u64();
-    let median = &json("estimates.json")?["median"];
-    let interval = &median["confidence_interval"];
-    let nanos = [&interval["lower_bound"], &median["point_estimate"], &interval["upper_bound"]];
+    let mean = &json("estimates.json")?["mean"];
+    let interval = &mean["confidence_interval"];
+    let nanos = [&interval["lower_bound"], &mean["point_estimate"], &interval["upper_bound"]];
     match (entries, nanos.map(Value::as_f64)) {
-        (Some(entries), [Some(low), Some(median), Some(high)]) => {
-            Ok((entries, [low, median, high]))
-        }
+        (Some(entries), [Some(low), Some(mean), Some(high)]) => Ok((entries, [low, mean, high])),
         _ => Err("its files have an unknown format".into()),
     }
 }

@@ -31,14 +31,23 @@ mod leader;
 mod model;
 #[cfg(feature = "openraft")]
 mod oraft;
+#[path = "../../src/measure/processes.rs"]
+#[rustfmt::skip]
+mod processes;
 #[cfg(feature = "raftrs")]
 mod raftrs;
 #[path = "../../src/measure/rig/mod.rs"]
 #[rustfmt::skip]
 mod rig;
+#[path = "../../src/measure/rounds.rs"]
+#[rustfmt::skip]
+mod rounds;
 #[cfg(feature = "etcd")]
 mod servers;
 mod subject;
+#[path = "../../src/report/text.rs"]
+#[rustfmt::skip]
+mod text;
 #[path = "../../src/measure/turn.rs"]
 #[rustfmt::skip]
 mod turn;
@@ -48,6 +57,9 @@ mod wal;
 /// The path under which the shared files know each other.
 mod measure {
     pub(crate) use crate::{delay, turn};
+}
+mod report {
+    pub(crate) use crate::text;
 }
 
 #[cfg(feature = "count-allocs")]

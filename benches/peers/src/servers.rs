@@ -1,7 +1,7 @@
 //! `servers`: three processes of raftkv and three of etcd on this machine, with SET and GET
 //! from many clients.
 //!
-//! Both clusters keep running and are measured in turn, with the same clients, keys and values.
+//! The clusters run in turn, with the same clients, keys and values, and are new in each round.
 //! Clients only talk to the leader, and wait for an answer before they send the next request.
 //! Before a write is answered, it is on the disks of a majority. raftkv speaks RESP, with a
 //! connection per client. etcd speaks gRPC, with `--conns` connections that all clients share,
@@ -12,11 +12,14 @@
 //!
 //! `--redis PROGRAM` adds a master of Redis with two replicas, and the same client as raftkv. All
 //! three sync each write, but the master doesn't wait for the others. `--no-etcd` leaves out etcd.
+//! `--baseline PROGRAM` adds another build of raftkv, and `--rate` selects an open loop.
 
+mod steady;
+
+use std::cell::RefCell;
 use std::future::Future;
-use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
@@ -31,12 +34,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 use crate::leader::{at_leader, term_in_info};
+use crate::processes::{free_addresses, Outcome, Processes};
 use crate::util::*;
 
 /// Without `--keys`, this many are used in ascending order.
 const KEYS: u64 = 10_000;
 /// With it, this prime scatters the requests over the keys.
 const STRIDE: u64 = 2_654_435_761;
+
+const WARM_UP: Duration = Duration::from_secs(2);
 
 // ---- Servers ----
 
@@ -50,111 +56,50 @@ enum System {
 /// Three processes. Dropping this kills them.
 struct Servers {
     system: System,
-    processes: Vec<Child>,
+    processes: Processes,
     /// The addresses for clients.
     addresses: Vec<String>,
 }
 
 impl Servers {
-    fn start(system: System, program: &str, extra: &[&str], dir: &Path) -> Servers {
-        let free = |_| TcpListener::bind("127.0.0.1:0").unwrap();
-        let (clients, peers): (Vec<_>, Vec<_>) =
-            ((0..3).map(free).collect(), (0..3).map(free).collect());
-        // This closes the listener. Otherwise, a server could find its port still in use.
-        let address = |listener: TcpListener| listener.local_addr().unwrap().to_string();
-        let (clients, peers): (Vec<String>, Vec<String>) =
-            (clients.into_iter().map(address).collect(), peers.into_iter().map(address).collect());
-        let mut servers = Servers { system, processes: Vec::new(), addresses: clients.clone() };
-        for at in 0..3 {
-            let data = dir.join((at + 1).to_string());
-            let mut command = Command::new(program);
-            match system {
-                System::Raftkv => {
-                    let list: Vec<_> =
-                        (1..).zip(&peers).map(|(id, at)| format!("{id}={at}")).collect();
-                    command.args(["server", "--log", "error", "--id", &(at + 1).to_string()]);
-                    command.args(["--peers", &list.join(","), "--listen", &clients[at]]);
-                    command.arg("--data").arg(data);
-                    // Options in the environment would change what is measured.
-                    for (name, _) in std::env::vars_os() {
-                        if name.as_encoded_bytes().starts_with(b"RAFTKV_") {
-                            command.env_remove(name);
-                        }
-                    }
-                }
-                System::Redis => {
-                    let port = |at: usize| clients[at].rsplit(':').next().unwrap();
-                    command.args(["--bind", "127.0.0.1", "--port", port(at), "--save", ""]);
-                    command.args(["--appendonly", "yes", "--appendfsync", "always"]);
-                    command.args(["--repl-diskless-sync-delay", "0"]);
-                    if at > 0 {
-                        command.args(["--replicaof", "127.0.0.1", port(0)]);
-                    }
-                    std::fs::create_dir(&data).unwrap();
-                    command.arg("--dir").arg(data);
-                }
-                System::Etcd => {
-                    let list: Vec<_> =
-                        (1..).zip(&peers).map(|(id, at)| format!("n{id}=http://{at}")).collect();
-                    let (client, peer) =
-                        (format!("http://{}", clients[at]), format!("http://{}", peers[at]));
-                    command.args([
-                        "--logger",
-                        "zap",
-                        "--log-level",
-                        "error",
-                        "--name",
-                        &format!("n{}", at + 1),
-                    ]);
-                    command.args([
-                        "--initial-cluster",
-                        &list.join(","),
-                        "--initial-cluster-state",
-                        "new",
-                    ]);
-                    command.args([
-                        "--listen-client-urls",
-                        &client,
-                        "--advertise-client-urls",
-                        &client,
-                    ]);
-                    command.args([
-                        "--listen-peer-urls",
-                        &peer,
-                        "--initial-advertise-peer-urls",
-                        &peer,
-                    ]);
-                    command.args([
-                        "--auto-compaction-mode",
-                        "revision",
-                        "--auto-compaction-retention",
-                        "100000",
-                    ]);
-                    command.arg("--data-dir").arg(data);
+    fn start(system: System, program: &Path, extra: &[&str], dir: &Path) -> Outcome<Servers> {
+        let mut processes = Processes::new(dir, &format!("{system:?}"));
+        let mut clients = free_addresses(6)?;
+        let peers = clients.split_off(3);
+        match system {
+            System::Raftkv => clients = processes.raftkv(program, extra)?,
+            System::Redis => {
+                let master = clients[0].port().to_string();
+                let options =
+                    ["--repl-diskless-sync-delay", "0", "--replicaof", "127.0.0.1", &master];
+                processes.redis(program, clients[0].port(), &options[..2])?;
+                clients[1..]
+                    .iter()
+                    .try_for_each(|it| processes.redis(program, it.port(), &options))?;
+            }
+            System::Etcd => {
+                let list: Vec<_> =
+                    (1..).zip(&peers).map(|(id, at)| format!("n{id}=http://{at}")).collect();
+                for (id, (client, peer)) in (1..).zip(clients.iter().zip(&peers)) {
+                    let options = format!(
+                        "--logger zap --log-level error --name n{id} --initial-cluster {} \
+                         --initial-cluster-state new --listen-client-urls http://{client} \
+                         --advertise-client-urls http://{client} --listen-peer-urls http://{peer} \
+                         --initial-advertise-peer-urls http://{peer} --auto-compaction-mode revision \
+                         --auto-compaction-retention 100000 --data-dir",
+                        list.join(",")
+                    );
+                    processes.spawn(
+                        Command::new(program).args(options.split(' ')).stderr(Stdio::null()),
+                    )?;
                 }
             }
-            command.args(extra);
-            if at == 0 {
-                eprintln!("{command:?}");
-            }
-            let started = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-            servers
-                .processes
-                .push(started.unwrap_or_else(|e| panic!("{program} does not start: {e}")));
         }
-        servers
-    }
-
-    /// The processor time so far, in seconds. It includes the children that rewrite the log of Redis.
-    fn cpu(&self) -> f64 {
-        let stat =
-            |process: &Child| std::fs::read_to_string(format!("/proc/{}/stat", process.id()));
-        let ticks = |text: String| {
-            let fields: Vec<&str> = text.rsplit(')').next().unwrap().split_whitespace().collect();
-            fields[11..15].iter().map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>()
-        };
-        self.processes.iter().filter_map(|process| stat(process).ok()).map(ticks).sum::<f64>()
-            / 100.0
+        Ok(Servers {
+            system,
+            processes,
+            addresses: clients.iter().map(ToString::to_string).collect(),
+        })
     }
 
     /// Runs a round at the leader. See [`at_leader`].
@@ -169,15 +114,6 @@ impl Servers {
         };
         let result = at_leader(&self.addresses, term_of, |leader| runtime.block_on(round(leader)));
         result.unwrap_or_else(|why| panic!("{:?}: {why}", self.system))
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }
 
@@ -257,6 +193,16 @@ mod proto {
         pub value: Bytes,
     }
     #[derive(Clone, PartialEq, Message)]
+    pub struct TxnRequest {
+        #[prost(message, repeated, tag = "2")]
+        pub success: Vec<RequestOp>,
+    }
+    #[derive(Clone, PartialEq, Message)]
+    pub struct RequestOp {
+        #[prost(message, optional, tag = "2")]
+        pub put: Option<PutRequest>,
+    }
+    #[derive(Clone, PartialEq, Message)]
     pub struct RangeRequest {
         #[prost(bytes = "bytes", tag = "1")]
         pub key: Bytes,
@@ -314,10 +260,15 @@ impl Etcd {
         Ok((status.leader != 0 && leads).then_some(status.term))
     }
 
-    async fn set(&mut self, key: &str, value: &Bytes) -> Asked<()> {
-        let request =
-            proto::PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), value: value.clone() };
-        self.call("/etcdserverpb.KV/Put", request).await
+    /// Several keys make a transaction, which is only used for filling.
+    async fn set(&mut self, keys: &[String], value: &Bytes) -> Asked<()> {
+        let put =
+            |key: &String| proto::PutRequest { key: key.clone().into(), value: value.clone() };
+        if let [key] = keys {
+            return self.call("/etcdserverpb.KV/Put", put(key)).await;
+        }
+        let success = keys.iter().map(|key| proto::RequestOp { put: Some(put(key)) }).collect();
+        self.call("/etcdserverpb.KV/Txn", proto::TxnRequest { success }).await
     }
 
     /// Linearizable, like the reads of raftkv.
@@ -334,11 +285,10 @@ enum Client {
 }
 
 impl Client {
-    /// etcd only gets one key at a time.
     async fn set(&mut self, keys: &[String], value: &Bytes) {
         let done = match self {
             Client::Redis(redis) => redis.set(keys, value).await,
-            Client::Etcd(etcd) => etcd.set(&keys[0], value).await,
+            Client::Etcd(etcd) => etcd.set(keys, value).await,
         };
         done.unwrap_or_else(|e| panic!("SET failed: {e}"));
     }
@@ -379,8 +329,11 @@ async fn fill(clients: Vec<Client>, keys: u64, value: &Bytes) {
     for (first, mut client) in clients.into_iter().enumerate() {
         let value = value.clone();
         tasks.push(tokio::spawn(async move {
-            for key in (first as u64..keys).step_by(count) {
-                client.set(&[name_of(key, value.len())], &value).await;
+            // etcd takes at most 128 keys and 1.5 MiB at once.
+            let depth = ((64 << 10) / (value.len() as u64 + 1)).clamp(1, 100);
+            for from in (first as u64 * depth..keys).step_by(count * depth as usize) {
+                let names = (from..keys.min(from + depth)).map(|key| name_of(key, value.len()));
+                client.set(&names.collect::<Vec<_>>(), &value).await;
             }
         }));
     }
@@ -432,72 +385,114 @@ async fn load(clients: Vec<Client>, requests: Requests, value: Bytes, time: Dura
     stop.store(true, Relaxed);
     let mut lat = Lat::default();
     for task in tasks {
-        lat.0.extend(task.await.expect("a client does not panic").0);
+        lat.extend(task.await.expect("a client does not panic"));
     }
     lat
 }
 
 pub fn run(opts: &Opts) {
-    let (secs, conns) = (opts.secs(2.0), opts.num("conns", 8) as usize);
-    let dir = fresh_dir(&opts.dir(), "servers");
+    let rates = opts.list("rate", &[]);
+    let secs = opts.secs(if rates.is_empty() { 2.0 } else { 60.0 });
+    let (dir, conns) = (opts.dir(), opts.num("conns", 8) as usize);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(opts.num("threads", 1) as usize).enable_all().build();
     let runtime = Rc::new(runtime.unwrap());
-    let mut cells = Vec::new();
     let keys = opts.num("keys", KEYS).max(1);
-    let loads = loads(opts, keys);
-    let last = Rc::new(std::cell::Cell::new(None));
+
+    // One cluster runs at a time. It serves the closed loops of one subject, payload and round.
+    let running = Rc::new(RefCell::new(None));
+    let mut cells = Vec::new();
     for (system, name, program, extra) in [
         (System::Raftkv, "raftkv", "raftkv", &[][..]),
+        (System::Raftkv, "baseline", "baseline", &[]),
         (System::Etcd, "etcd", "etcd", &[]),
         (System::Raftkv, "raftkv-direct", "raftkv", &["--wal", "direct"]),
         (System::Redis, "redis", "redis", &[]),
     ] {
         if (system == System::Etcd && opts.has("no-etcd"))
-            || (system == System::Redis && !opts.has("redis"))
+            || (["redis", "baseline"].contains(&name) && !opts.has(name))
         {
             continue;
         }
 
         let program = opts.text(program, program);
-        let servers = Rc::new(Servers::start(system, &program, extra, &fresh_dir(&dir, name)));
-        for payload in opts.list("payload", &[256]) {
-            let value = Bytes::from(noise(payload, 19));
-            servers.at_leader(&runtime, async |leader| {
-                fill(clients(system, leader, 100, conns).await, keys, &value).await
-            });
-            for &(count, requests) in
-                loads.iter().filter(|it| system != System::Etcd || it.1.depth == 1)
-            {
-                let op = if requests.is_get { "get" } else { "set" };
-                let mut id = format!("servers/{name}/{op}/p{payload}/c{count}");
-                id.extend((requests.depth > 1).then(|| format!("/d{}", requests.depth)));
-                id.extend(opts.has("keys").then(|| format!("/k{keys}")));
+        let loads = loads(opts, system, keys);
+        for (payload, &(count, requests, rate)) in opts
+            .list("payload", &[256])
+            .into_iter()
+            .flat_map(|it| loads.iter().map(move |load| (it, load)))
+        {
+            let op = if requests.is_get { "get" } else { "set" };
+            let mut id = format!("servers/{name}/{op}/p{payload}/c{count}");
+            id.extend(
+                (requests.depth > 1 && rate.is_none()).then(|| format!("/d{}", requests.depth)),
+            );
+            id.extend(opts.has("keys").then(|| format!("/k{keys}")));
+            id.extend(rate.map(|rate| format!("/rate{rate}")));
 
-                let (runtime, servers, last) = (runtime.clone(), servers.clone(), last.clone());
-                let value = value.clone();
-                cells.push(cell(id, move || {
-                    let kind = Some((name, requests.depth, requests.is_get));
-                    if last.replace(kind) != kind {
-                        wait_for_checkpoints();
-                    }
+            let (runtime, running, dir) = (runtime.clone(), running.clone(), dir.clone());
+            let (program, value, mut round) = (program.clone(), Bytes::from(noise(payload, 19)), 0);
+            cells.push(cell(id.clone(), move || {
+                round += 1;
+                let wanted = (name, payload, round, rate.map(|rate| (rate, count)));
+                let mut running = running.borrow_mut();
+                running.take_if(|(known, _)| *known != wanted);
+                let (_, servers) = running.get_or_insert_with(|| {
+                    let servers = Servers::start(system, Path::new(&program), extra, &dir);
+                    let servers = servers.unwrap_or_else(|why| panic!("{why}"));
                     servers.at_leader(&runtime, async |leader| {
+                        fill(clients(system, leader, 8, conns).await, keys, &value).await;
+                        // A new log has yet to fill its files.
+                        let depth = if system == System::Etcd { 1 } else { count.min(64) };
+                        let writes = Requests { is_get: false, depth, ..requests };
+                        load(
+                            clients(system, leader, count / depth, conns).await,
+                            writes,
+                            value.clone(),
+                            WARM_UP,
+                        )
+                        .await;
+                    });
+                    (wanted, servers)
+                });
+                wait_for_checkpoints();
+
+                let Some(rate) = rate else {
+                    return servers.at_leader(&runtime, async |leader| {
                         let clients = clients(system, leader, count / requests.depth, conns).await;
-                        measure(&servers, load(clients, requests, value.clone(), secs)).await
-                    })
-                }));
-            }
+                        measure(servers, load(clients, requests, value.clone(), secs)).await
+                    });
+                };
+                eprintln!("{id}");
+                let (seconds, figures) = servers.at_leader(&runtime, async |leader| {
+                    let clients = clients(system, leader, count, conns).await;
+                    steady::run(servers, clients, requests, rate, value.clone(), secs).await
+                });
+                println!("run\t{name}, {count} clients, {payload} B, {rate} per second\n{seconds}");
+                figures.iter().for_each(|it| crate::text::print(&id, it.metric, it.value, it.unit));
+                Vec::new()
+            }));
         }
     }
+    // This has no effect with `--rate`, but `figures` always passes it, so it deserves no warning.
+    opts.has("each-round");
     interleave(cells, opts.rounds(3), opts);
-    let _ = std::fs::remove_dir_all(dir);
 }
 
-/// Returns each number of requests in flight with each kind of request.
-fn loads(opts: &Opts, keys: u64) -> Vec<(usize, Requests)> {
+/// Returns each number of requests in flight with each kind of request, or with each rate.
+fn loads(opts: &Opts, system: System, keys: u64) -> Vec<(usize, Requests, Option<usize>)> {
     let stride = if opts.has("keys") { STRIDE } else { 1 };
     let counts = opts.list("clients", &[256]);
-    let pipelines = opts.list("batch", &[64]).into_iter().filter(|depth| *depth != 1);
+    // etcd has no pipelines.
+    let mut pipelines = opts.list("batch", &[64]);
+    pipelines.retain(|depth| *depth != 1 && system != System::Etcd);
+    if opts.has("rate") {
+        let requests =
+            Requests { is_get: false, depth: *pipelines.first().unwrap_or(&1), keys, stride };
+        let at = |rate| counts.iter().map(move |&count| (count, requests, Some(rate)));
+        return opts.list("rate", &[]).into_iter().flat_map(at).collect();
+    }
+
     let writes = [1].into_iter().chain(pipelines).map(|depth| (false, depth));
 
     let mut loads = Vec::new();
@@ -508,13 +503,15 @@ fn loads(opts: &Opts, keys: u64) -> Vec<(usize, Requests)> {
             eprintln!("warning: --batch {depth} has no effect, since it divides none of --clients");
         }
         loads.extend(
-            fitting.into_iter().map(|&count| (count, Requests { is_get, depth, keys, stride })),
+            fitting
+                .into_iter()
+                .map(|&count| (count, Requests { is_get, depth, keys, stride }, None)),
         );
     }
     loads
 }
 
-/// Waits for the checkpoints that another cluster or kind of request has caused, up to 3 s.
+/// Waits for the checkpoints that earlier requests have caused, up to 3 s.
 fn wait_for_checkpoints() {
     for _ in 0..12 {
         let before = crate::disk::device_bytes();
@@ -526,14 +523,20 @@ fn wait_for_checkpoints() {
 }
 
 async fn measure(servers: &Servers, load: impl Future<Output = Lat>) -> Vec<Figure> {
-    let (start, cpu) = (Instant::now(), servers.cpu());
+    let cpu_seconds = || servers.processes.processor_time().expect("the servers run").as_secs_f64();
+    let (start, cpu) = (Instant::now(), cpu_seconds());
     let mut lat = load.await;
-    let (elapsed, cpu) = (start.elapsed(), servers.cpu() - cpu);
-    let done = lat.0.len() as f64;
+    let (elapsed, cpu) = (start.elapsed(), cpu_seconds() - cpu);
+    let done = lat.count() as f64;
     let mut figures = vec![
         fig("ops_per_s", done / elapsed.as_secs_f64(), "1/s"),
         fig("server_cpu", cpu * 1e6 / done, "us"),
     ];
+    if lat.count() > 0 {
+        figures.extend(
+            [("p99.9", 0.999), ("max", 1.0)].map(|(it, share)| fig(it, lat.micros_at(share), "us")),
+        );
+    }
     figures.extend(lat.figures());
     figures
 }

@@ -4,6 +4,9 @@ use crate::delay::RoundTrip;
 use crate::rig::client::Load;
 pub use crate::rig::noise;
 use crate::rig::{Plan, Subject};
+pub use crate::rounds::{during as for_time, figure as fig, Cell, Figure, Latencies as Lat};
+use crate::rounds::{print_median, take_rounds};
+use crate::text::print;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -78,69 +81,26 @@ impl Opts {
     }
 }
 
-/// A cluster compacts its logs once per this many entries, like raftkv.
+/// A cluster compacts its logs once per this many entries. raftkv does so more often.
 pub const COMPACT_ENTRIES: u64 = 16_384;
 
 /// How long the followers may take to apply the last write of a run.
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(20);
 
-/// One result of one round.
-pub struct Figure {
-    pub metric: &'static str,
-    pub value: f64,
-    pub unit: &'static str,
-}
-
-pub fn fig(metric: &'static str, value: f64, unit: &'static str) -> Figure {
-    Figure { metric, value, unit }
-}
-
-/// Something to measure. `run` is called once per round.
-pub struct Cell {
-    pub name: String,
-    pub run: Box<dyn FnMut() -> Vec<Figure>>,
-}
-
 pub fn cell(name: impl Into<String>, run: impl FnMut() -> Vec<Figure> + 'static) -> Cell {
-    Cell { name: name.into(), run: Box::new(run) }
+    Cell::new(name, run)
 }
 
-/// Runs the cells in turn, `rounds` times. Prints the median, minimum and maximum of each figure,
-/// with its name, metric and unit. Every other round goes backwards, so that a cell doesn't always
-/// follow the same one. With `--each-round`, it prints the values of all rounds instead.
+/// Measures the cells that `--filter` selects, and prints their medians, or with `--each-round`,
+/// the values of all rounds.
 pub fn interleave(mut cells: Vec<Cell>, rounds: usize, opts: &Opts) {
     let only = opts.text("filter", "");
     cells.retain(|c| only.is_empty() || only.split(',').any(|o| c.name.contains(o)));
-    let mut all: Vec<BTreeMap<(usize, &'static str, &'static str), Vec<f64>>> =
-        cells.iter().map(|_| BTreeMap::new()).collect();
-    for round in 0..rounds {
-        let mut order: Vec<usize> = (0..cells.len()).collect();
-        if round % 2 == 1 {
-            order.reverse();
-        }
-        for i in order {
-            for (k, f) in (cells[i].run)().into_iter().enumerate() {
-                all[i].entry((k, f.metric, f.unit)).or_default().push(f.value);
-            }
-        }
-    }
-    for (c, figs) in cells.iter().zip(all) {
-        for ((_, metric, unit), mut v) in figs {
-            if opts.has("each-round") {
-                v.iter().for_each(|x| println!("{}\t{metric}\t{}\t{unit}", c.name, num(*x)));
-                continue;
-            }
-            v.sort_by(f64::total_cmp);
-            let mid = if v.len() % 2 == 1 {
-                v[v.len() / 2]
-            } else {
-                (v[v.len() / 2 - 1] + v[v.len() / 2]) / 2.0
-            };
-            println!("{}\t{}\t{}\t{}", c.name, metric, num(mid), unit);
-            if v.len() > 1 && !opts.has("no-range") {
-                println!("{}\t{}.min\t{}\t{}", c.name, metric, num(v[0]), unit);
-                println!("{}\t{}.max\t{}\t{}", c.name, metric, num(v[v.len() - 1]), unit);
-            }
+    for (name, figure, values) in take_rounds(cells, rounds) {
+        if opts.has("each-round") {
+            values.iter().for_each(|value| print(&name, figure.metric, *value, figure.unit));
+        } else {
+            print_median(&name, figure, values, !opts.has("no-range"));
         }
     }
 }
@@ -154,7 +114,7 @@ pub fn run_e2e(subjects: Vec<Subject>, opts: &Opts) {
         payloads: opts.list("payload", &[256]),
         loads: Load::list(&opts.list("clients", &[]), &opts.list("rate", &[])),
         in_passes: opts.has("pass"),
-        time: opts.secs(0.7),
+        time: opts.secs(crate::rig::SECS),
         cpu_time,
         device_bytes: crate::disk::device_bytes,
     };
@@ -171,49 +131,6 @@ fn cpu_time() -> Duration {
     // SAFETY: `time` outlives the call.
     assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) }, 0);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
-
-fn num(x: f64) -> String {
-    if x.abs() >= 1000.0 {
-        format!("{x:.0}")
-    } else if x.abs() >= 10.0 {
-        format!("{x:.2}")
-    } else {
-        format!("{x:.4}")
-    }
-}
-
-/// Latencies in nanoseconds.
-#[derive(Default)]
-pub struct Lat(pub Vec<u64>);
-
-impl Lat {
-    pub fn push(&mut self, d: Duration) {
-        self.0.push(d.as_nanos() as u64);
-    }
-    pub fn at(&mut self, q: f64) -> f64 {
-        if self.0.is_empty() {
-            return f64::NAN;
-        }
-        let k = ((self.0.len() - 1) as f64 * q).round() as usize;
-        *self.0.select_nth_unstable(k).1 as f64
-    }
-    pub fn figures(&mut self) -> Vec<Figure> {
-        vec![fig("p50", self.at(0.50) / 1e3, "us"), fig("p99", self.at(0.99) / 1e3, "us")]
-    }
-}
-
-/// Calls `step` until `time` has passed. Returns the sum of its results, and the time it took.
-pub fn for_time(time: Duration, mut step: impl FnMut() -> u64) -> (u64, Duration) {
-    let start = Instant::now();
-    let mut n = 0;
-    loop {
-        n += step();
-        let t = start.elapsed();
-        if t >= time {
-            return (n, t);
-        }
-    }
 }
 
 /// Returns the number of bytes allocated using the C allocator (including its own overhead).

@@ -289,7 +289,7 @@ fn engine_cells(base: &Path, secs: Duration, cells: &mut Vec<Cell>) {
                             while t0.elapsed() < secs {
                                 let t = Instant::now();
                                 let mut x = Entry::default();
-                                (x.term, x.index) = (7, lat.0.len() as u64 + 1);
+                                (x.term, x.index) = (7, lat.count() + 1);
                                 x.data = payload.clone().into();
                                 batch.add_entries::<engine::Ext>(g, &[x]).unwrap();
                                 e.write(&mut batch, true).unwrap();
@@ -301,14 +301,14 @@ fn engine_cells(base: &Path, secs: Duration, cells: &mut Vec<Cell>) {
                     .collect();
                 let mut all = Lat::default();
                 for h in handles {
-                    all.0.extend(h.join().unwrap().0);
+                    all.extend(h.join().unwrap());
                 }
                 let t = t0.elapsed();
                 for g in e.raft_groups() {
                     e.compact_to(g, u64::MAX);
                 }
                 e.purge_expired_files().unwrap();
-                let mut f = vec![fig("entries_per_s", all.0.len() as f64 / t.as_secs_f64(), "1/s")];
+                let mut f = vec![fig("entries_per_s", all.count() as f64 / t.as_secs_f64(), "1/s")];
                 f.extend(all.figures());
                 f
             },

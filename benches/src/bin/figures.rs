@@ -99,7 +99,8 @@ fn check_options() -> Result<(), String> {
         }
 
         if ["disk", "rate", "chart"].contains(&option) {
-            let why = format!("--{option} only applies to e2e and stages");
+            let servers = if option == "disk" { "" } else { ", and to servers with --rate" };
+            let why = format!("--{option} only applies to e2e and stages{servers}");
             Measurement::command().error(ErrorKind::ArgumentConflict, why).exit();
         }
         eprintln!("warning: --{option} has no effect on this run of `figures {name}`");

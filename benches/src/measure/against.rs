@@ -1,13 +1,13 @@
 //! Comparisons with other implementations: `figures core --against raft-rs`.
 //!
 //! `benches/peers` contains the same workloads for other implementations. It isn't part of the
-//! workspace, so they never become dependencies of this project. The implementations take short
+//! workspace, so they never become dependencies of this project. The implementations take
 //! turns, with the same options and on the same disk.
 //!
 //! In `e2e`, each side runs three nodes in one process, with the client, disks and warm-up of `rig`.
 //! A run fails unless every node has applied every write. The client hands all due writes to the
 //! leader together: to raftkv in a `Pass`, to raft-rs in one message, and to openraft in one call.
-//! A turn lasts at least 30 ms, or 200 ms at a fixed rate.
+//! A turn is one unbroken run of a load.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -16,10 +16,11 @@ use crate::measure::builds::{build_server, peers_program};
 pub use crate::measure::choices::OtherRaft;
 use crate::measure::medium::IN_MEMORY;
 use crate::measure::options::{FigureOptions, check_output};
+use crate::measure::rig::SECS;
 use crate::measure::sides::{self, Cores};
 use crate::measure::turn;
-use crate::report::chart;
 use crate::report::table::{Results, VARIANTS};
+use crate::report::{chart, timeline};
 
 /// Our variant of `e2e` that doesn't wait for the disk.
 pub(crate) const UNSYNCED: &str = "raftkv-unsynced";
@@ -142,11 +143,17 @@ fn settings(subcommand: &str, options: &FigureOptions) -> Vec<Vec<String>> {
         return vec![Vec::new()];
     }
 
+    // An older baseline has another default.
+    let has_secs = arguments().iter().any(|it| it.starts_with("--secs"));
+    let shared =
+        [dir_argument(options)].into_iter().chain((!has_secs).then(|| format!("--secs={SECS}")));
+    let shared: Vec<_> = shared.collect();
+
     let mut settings = Vec::new();
     for disks in &options.disk {
         for round_trip in options.round_trips() {
             let place = [format!("--disk={disks}"), format!("--round-trip={round_trip}")];
-            settings.push([&place[..], &[dir_argument(options)]].concat());
+            settings.push([&place[..], &shared].concat());
         }
     }
     settings
@@ -209,11 +216,16 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
     if let Some(redis) = &options.redis {
         others.push(("redis", redis, "Install Redis (Debian: `apt-get install redis-server`)"));
     }
-    if others.is_empty() || options.against.is_some_and(|other| other != OtherRaft::Etcd) {
-        return Err("use --against etcd, --redis redis-server or both; `raftkv bench` measures \
-                    raftkv alone"
+    if let Some(baseline) = &options.baseline {
+        others.push((BASELINE, baseline, "--baseline names another build of raftkv"));
+    }
+    let has_rate = !options.rate.is_empty();
+    if (others.is_empty() && !has_rate) || options.against.is_some_and(|it| it != OtherRaft::Etcd) {
+        return Err("use --against etcd, --redis redis-server or both; with --rate, this also \
+                    measures raftkv alone"
             .to_owned());
     }
+    check_output("--chart", options.chart.as_deref())?;
     for (_, program, advice) in &others {
         if !Command::new(program).arg("--version").output().is_ok_and(|out| out.status.success()) {
             return Err(format!("can't run {}. {advice}", program.display()));
@@ -224,7 +236,9 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
     let server = options.program.clone().map_or_else(build_server, Ok)?;
     let mut command = Command::new(client);
     command.arg("servers").arg("--raftkv").arg(server).arg("--each-round");
-    command.args(["--rounds", &options.rounds(ROUNDS).to_string()]).args(arguments());
+    let rounds = options.rounds(if has_rate { 1 } else { ROUNDS });
+    command.args(["--rounds", &rounds.to_string()]).args(arguments());
+    command.args(options.baseline.iter().flat_map(|it| ["--baseline".as_ref(), it.as_os_str()]));
     command.arg(dir_argument(options));
     command.args(options.against.is_none().then_some("--no-etcd"));
     let output = command.stderr(Stdio::inherit()).output().map_err(|e| e.to_string())?;
@@ -232,14 +246,35 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
         return Err("the measurement failed".to_owned());
     }
 
+    let printed = String::from_utf8_lossy(&output.stdout);
+    if has_rate {
+        return report_seconds(&printed, options);
+    }
+
     let mut results = Results::default();
     results.caveat = options.has_logs_in_memory().then_some(IN_MEMORY);
-    results.add(&String::from_utf8_lossy(&output.stdout));
+    results.add(&printed);
     // A program of 0.4.0 only measures the default route.
     let tables = others.iter().map(|(other, ..)| {
         results.tables(&["raftkv", DIRECT], other).or_else(|_| results.tables(&["raftkv"], other))
     });
     Ok(tables.collect::<Result<Vec<_>, _>>()?.join("\n\n"))
+}
+
+/// Returns the tables of runs at a fixed rate, and draws their chart if one is wanted.
+fn report_seconds(printed: &str, options: &FigureOptions) -> Result<String, String> {
+    let runs = timeline::runs(printed);
+    if runs.is_empty() {
+        return Err("nothing was measured; try without --filter".to_owned());
+    }
+
+    let mut tables = timeline::tables(&runs);
+    tables.extend(options.has_logs_in_memory().then(|| format!("\nAll sides had {IN_MEMORY}.")));
+    if let Some(path) = &options.chart {
+        let written = std::fs::write(path, timeline::chart(&runs));
+        written.map_err(|error| format!("{}: {error}\n\n{tables}", path.display()))?;
+    }
+    Ok(tables)
 }
 
 /// `benches/peers` has another default, which could be on another disk.

@@ -13,8 +13,11 @@ pub mod delay;
 mod leader;
 pub(crate) mod medium;
 pub mod options;
+#[cfg(feature = "store")]
+pub(crate) mod processes;
 #[cfg_attr(not(feature = "store"), allow(dead_code, unreachable_pub))]
 pub(crate) mod rig;
+mod rounds;
 pub(crate) mod routine;
 mod scope;
 pub(crate) mod scratch;

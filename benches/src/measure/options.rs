@@ -37,10 +37,13 @@ pub enum What {
     Idle(FigureOptions),
     /// Bytes per idle node.
     Memory(FigureOptions),
-    /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM` or both
+    /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM` or `--rate`
     ///
     /// The clients talk to the leader, and a repetition starts again if the leader has changed. Redis
-    /// gets the same client and the same pipelines (--batch) as raftkv.
+    /// gets the same client and the same pipelines (--batch) as raftkv. Each repetition starts new clusters.
+    ///
+    /// With --rate, a new cluster gets SETs at equal distances, for --secs (60 by default) and until each
+    /// server has completed two checkpoints. It stops waiting for those after 15 minutes.
     Servers(FigureOptions),
     /// The measurements of a store.
     #[cfg(feature = "store")]
@@ -117,9 +120,10 @@ pub struct FigureOptions {
     #[arg(long, value_name = "MS", value_delimiter = ',', default_value = "0")]
     #[arg(allow_negative_numbers = true)]
     round_trip: Vec<RoundTrip>,
-    /// `e2e` and `stages`: fixed numbers of writes per second, which start at random times
+    /// `e2e` and `stages`: fixed numbers of writes per second, which start at random times.
+    /// `servers`: the same, at equal distances
     ///
-    /// A latency counts from the write's planned start. At most 4,096 writes are in flight, and the
+    /// A latency counts from the write's planned start. In `e2e` and `stages`, at most 4,096 writes are in flight, and the
     /// others wait in the client, which stops sending a second after --secs. An overloaded cluster
     /// therefore shows a lower rate, and its unsent writes count with the time that they have waited.
     #[arg(long, value_delimiter = ',', allow_negative_numbers = true)]
@@ -135,8 +139,8 @@ pub struct FigureOptions {
     #[arg(long)]
     pub(crate) pass: bool,
     /// `e2e`: compare both routes with raft-engine and openraft, and draw latency over throughput.
-    /// `stages`: draw a waterfall
-    #[arg(long, value_name = "SVG", conflicts_with = "against")]
+    /// `stages`: draw a waterfall. `servers --rate`: draw the latency of each second
+    #[arg(long, value_name = "SVG")]
     pub(crate) chart: Option<PathBuf>,
     /// Directory for the logs being measured.
     #[arg(long, default_value = "figures-data")]
@@ -192,8 +196,8 @@ pub struct FigureOptions {
     /// `regions`, `scripts` and `servers`: measure this build of `raftkv`, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) program: Option<PathBuf>,
-    /// `regions`: also compare with one region of this other build of `raftkv`. `e2e`: compare
-    /// with this other build of `figures`
+    /// `regions`: also compare with one region of this other build of `raftkv`. `servers`: compare with
+    /// three servers of it. `e2e`: compare with this other build of `figures`
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) baseline: Option<PathBuf>,
     /// `regions`: also compare with a Redis Cluster of this `redis-server`, version 7 or later.
@@ -246,7 +250,9 @@ impl FigureOptions {
     pub(crate) fn check_e2e(&self) -> Result<(), &'static str> {
         let settings = self.disk.len() * self.round_trips().len() * self.payload.len().max(1);
         let is_unsynced = self.against == Some(OtherRaft::Openraft) && !self.synced;
-        if self.chart.is_some() && settings > 1 {
+        if self.chart.is_some() && self.against.is_some() {
+            Err("--chart compares with both libraries, so leave out --against")
+        } else if self.chart.is_some() && settings > 1 {
             Err("a chart shows one --disk, one --round-trip and one --payload")
         } else if is_unsynced && (self.disk != [Disks::Shared] || self.baseline.is_some()) {
             Err("add --synced to compare with openraft on other disks, or beside a baseline")

@@ -2,7 +2,7 @@
 //!
 //! A shared machine's speed changes within seconds, so two runs in a row can differ by a quarter.
 //! Here, each side is a process that goes through the same benchmarks. For each one, all sides warm
-//! up, and then take short turns in random order, so that they meet the same disturbances:
+//! up, and then take turns in random order, so that they meet the same disturbances:
 //!
 //! ```text
 //! one side    warm-up ██    ████  ██   warm-up   ████  ██

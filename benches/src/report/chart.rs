@@ -23,25 +23,29 @@ const PANELS: [(&str, &str); 2] =
     [("c", "writes in flight"), ("rate", "writes started per second")];
 
 /// A logarithmic axis, from one value and position to another.
-struct Axis {
+pub(super) struct Axis {
     values: [f64; 2],
     pixels: [f64; 2],
 }
 
 impl Axis {
-    fn around(values: impl Iterator<Item = f64> + Clone, margin: f64, pixels: [f64; 2]) -> Axis {
+    pub(super) fn around(
+        values: impl Iterator<Item = f64> + Clone,
+        margin: f64,
+        pixels: [f64; 2],
+    ) -> Axis {
         let low = values.clone().fold(f64::MAX, f64::min);
         let high = values.fold(0.0, f64::max);
         Axis { values: [low / margin, high * margin], pixels }
     }
 
-    fn place(&self, value: f64) -> f64 {
+    pub(super) fn place(&self, value: f64) -> f64 {
         let Axis { values: [low, high], pixels: [from, to] } = self;
         (from + (to - from) * (value / low).ln() / (high / low).ln()).round()
     }
 
     /// Returns round values, as many as fit with this many pixels between them.
-    fn ticks(&self, gap: f64) -> Vec<f64> {
+    pub(super) fn ticks(&self, gap: f64) -> Vec<f64> {
         let fits = |factor| (self.place(factor) - self.place(1.0)).abs() >= gap;
         let steps: &[f64] = match (fits(1.25), fits(2.0)) {
             (true, _) => &[1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 7.0],

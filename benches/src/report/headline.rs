@@ -13,7 +13,7 @@ pub struct Row {
     pub id: String,
     /// The number of entries in an iteration.
     pub entries: u64,
-    /// The median time of an iteration in nanoseconds, between the bounds of its 95 % confidence
+    /// The mean time of an iteration in nanoseconds, between the bounds of its 95 % confidence
     /// interval.
     pub nanos: [f64; 3],
     /// The lowest possible time of an iteration that waits for the disk.
@@ -47,19 +47,19 @@ impl Row {
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut lines = vec![
-        "| benchmark | entries per second | median time | 95 % confidence interval | floor | \
+        "| benchmark | entries per second | mean time | 95 % confidence interval | floor | \
          limit per second | CPU µs per write |"
             .into(),
         "|---|--:|--:|--:|--:|--:|--:|".to_owned(),
     ];
     for row in rows {
-        let [low, median, high] = row.nanos;
-        let (unit, size) = unit_for(median);
+        let [low, mean, high] = row.nanos;
+        let (unit, size) = unit_for(mean);
         let time = |nanos: f64| format!("{} {unit}", rounded(nanos / size));
         let cells = [
             format!("`{}`", row.id),
-            rounded(row.rate(median)),
-            time(median),
+            rounded(row.rate(mean)),
+            time(mean),
             format!("{} to {}", rounded(low / size), time(high)),
             row.floor_nanos()
                 .map_or("-".to_owned(), |nanos| format!("{} ms", rounded(nanos / 1e6))),
@@ -129,7 +129,7 @@ pub fn chart(rows: &[Row]) -> String {
     }
 
     svg.push(format!(
-        "<text x='16' y='{}'><tspan fill='#0969da'>● median and its 95 % confidence interval</tspan>\
+        "<text x='16' y='{}'><tspan fill='#0969da'>● mean and its 95 % confidence interval</tspan>\
          <tspan dx='24' fill='#bc4c00'>| the highest rate that the disk and the network allow</tspan></text>",
         bottom + 44.0
     ));
@@ -138,16 +138,16 @@ pub fn chart(rows: &[Row]) -> String {
 
 /// Returns the shapes of a row at height `y`. `x` returns the position of a rate.
 fn draw(row: &Row, y: f64, x: impl Fn(f64) -> f64) -> Vec<String> {
-    let [right, median, left] = row.nanos.map(|nanos| x(row.rate(nanos)));
+    let [right, mean, left] = row.nanos.map(|nanos| x(row.rate(nanos)));
     let rate = rounded(row.rate(row.nanos[1]));
     let baseline = y + 4.0;
 
     let mut shapes = vec![
         format!("<text x='16' y='{baseline}'>{}</text>", label(&row.id)),
         format!("<text x='{}' y='{baseline}' text-anchor='end'>{rate}</text>", AXIS_LEFT - 14.0),
-        format!("<path d='M{AXIS_LEFT} {y}H{median}' stroke='#8c959f' stroke-dasharray='1 3'/>"),
+        format!("<path d='M{AXIS_LEFT} {y}H{mean}' stroke='#8c959f' stroke-dasharray='1 3'/>"),
         format!("<path d='M{left} {y}H{right}' stroke='#0969da' stroke-width='3'/>"),
-        format!("<circle cx='{median}' cy='{y}' r='4' fill='#0969da'/>"),
+        format!("<circle cx='{mean}' cy='{y}' r='4' fill='#0969da'/>"),
     ];
     shapes.extend(row.limit().map(x).map(|limit| {
         format!("<path d='M{limit} {}v16' stroke='#bc4c00' stroke-width='2'/>", y - 8.0)
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_has_the_unit_of_its_median() {
+    fn an_interval_has_the_unit_of_its_mean() {
         let table = table(&rows());
         let lines: Vec<&str> = table.lines().skip(2).collect();
         assert_eq!(lines[0], "| `core` | 10,000,000 | 100 ns | 98.0 to 1,000 ns | - | - | - |");

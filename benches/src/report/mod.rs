@@ -10,3 +10,4 @@ pub(crate) mod stages;
 pub(crate) mod statistics;
 pub(crate) mod table;
 pub(crate) mod text;
+pub(crate) mod timeline;

@@ -18,18 +18,20 @@ pub(crate) const VARIANTS: &[(&str, &str)] = &[
     ("raft-rs+raft-engine-async", "raft-rs with TiKV's log, written by a second thread"),
     ("openraft+memory-1thread", "its log is in memory. Ours is in a file, NOT SYNCED"),
     ("openraft+memory-2threads", "its log is in memory. Ours is in a file, NOT SYNCED"),
-    ("openraft+raft-log-1thread", "large batches of writes, and a sync for each append"),
-    ("openraft+raft-log-2threads", "small batches, and one sync for the appends of 10 µs"),
     (
-        "etcd",
-        "three servers, which sync each write. No server is restarted between repetitions, so the \
-         intervals leave out how much one start of a cluster differs from the next",
+        "openraft+raft-log-1thread",
+        "large batches of writes, and a sync for each append. Its files grow, while ours are filled beforehand",
     ),
+    (
+        "openraft+raft-log-2threads",
+        "small batches, and one sync for the appends of 10 µs. Its files grow, while ours are filled beforehand",
+    ),
+    ("etcd", "three servers, which sync each write"),
     (
         "redis",
         "a master with `appendfsync always`, and two replicas. It promises less than raftkv: it \
          answers without waiting for the replicas, so a failover can lose acknowledged writes, and \
-         its reads aren't linearizable. No server is restarted between repetitions",
+         its reads aren't linearizable",
     ),
 ];
 

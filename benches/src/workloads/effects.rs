@@ -13,7 +13,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "idle" => "rounds secs filter no-range groups",
         "memory" => "nodes only",
         "servers" => {
-            "rounds secs filter dir payload batch clients keys against peers program redis"
+            "rounds secs filter dir payload batch clients keys against peers program redis rate baseline"
         }
         "wal" | "floor" => "rounds secs filter dir no-range",
         "recovery" => "rounds filter dir no-range mib",
@@ -35,7 +35,7 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
             (options.against == Some(OtherRaft::Openraft), "synced"),
             (options.disk.contains(&Disks::Shared), "dir"),
         ],
-        "servers" => vec![(has_peer, "etcd")],
+        "servers" => vec![(options.against.is_some(), "etcd"), (!options.rate.is_empty(), "chart")],
         "stages" => vec![(options.disk.contains(&Disks::Shared), "dir")],
         #[cfg(feature = "store")]
         "regions" => crate::workloads::store::regions::options_by_part(options),

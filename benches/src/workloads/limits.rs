@@ -73,7 +73,8 @@ fn check_sizes(subcommand: &str, options: &FigureOptions) -> Result<(), String> 
         "e2e" | "stages" => {
             use crate::measure::rig::client::{Client, Load};
 
-            let time = options.time(if subcommand == "e2e" { 0.7 } else { 3.0 });
+            let time =
+                options.time(if subcommand == "e2e" { crate::measure::rig::SECS } else { 3.0 });
             let in_flight = |load| match (load, Client::timed(load, time).window) {
                 (Load::Rate(rate), most) => most.min((rate as f64 * time.as_secs_f64()) as usize),
                 (_, most) => most,

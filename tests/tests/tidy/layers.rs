@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::{assert_none, sources};
 
-const RAFTSTORE: &str = "internal platform ids pass mailbox task codec disk region cluster command wal identity \
+const RAFTSTORE: &str = "internal platform ids pace pass mailbox task codec disk region cluster command wal identity \
     storage proposals machine snapshot applier store forward start transport node state \
     replica testing";
 
@@ -25,10 +25,10 @@ const HARNESS: &str = "raftkv_record time read_faults filter linearizability mut
 const BENCHES: &str = "report measure workloads internal";
 
 const BENCHES_FOLDERS: [(&str, &str); 5] = [
-    ("report", "text statistics cost table chart headline ladder changes stages"),
+    ("report", "text statistics cost table chart timeline headline ladder changes stages"),
     (
         "measure",
-        "cpu turn leader sides delay rig medium scratch choices options cells builds against routine \
+        "cpu turn leader processes rounds sides delay rig medium scratch choices options cells builds against routine \
          scope checkout compare",
     ),
     ("measure/rig", "reading client disks"),

@@ -16,6 +16,9 @@ use self::reading::{Reading, micros};
 use crate::measure::delay::RoundTrip;
 use crate::measure::turn;
 
+/// The default length of a run. It has compactions and new segments, even with one write in flight.
+pub(crate) const SECS: f64 = 5.0;
+
 /// A cell's name, and a function that measures one round of it.
 pub(crate) type Trial = (String, Box<dyn FnMut() -> Vec<Reading>>);
 pub(crate) type Start = Box<dyn Fn(&Site) -> Box<dyn Cluster>>;
@@ -184,17 +187,11 @@ impl Running {
         };
         site.audit(&[settling]);
 
-        let mut runs = Vec::new();
-        let mut cpu = Duration::ZERO;
-        let mut cpu_before = None;
-        let mut device = 0;
-        turn::take(plan.time, turn_length(load, site), |time| {
-            let device_before = (plan.device_bytes)();
-            // Since the first turn, so that the work of other threads after a turn counts too.
-            let cpu_before = *cpu_before.get_or_insert_with(plan.cpu_time);
-            runs.push(cluster.serve(client(time), payload));
-            cpu = (plan.cpu_time)() - cpu_before;
-            device += (plan.device_bytes)() - device_before;
+        // One unbroken turn, so that a side pays for its timed chores and for its work in the background.
+        let (runs, cpu, device) = turn::alone(|| {
+            let (device_before, cpu_before) = ((plan.device_bytes)(), (plan.cpu_time)());
+            let run = cluster.serve(client(plan.time), payload);
+            ([run], (plan.cpu_time)() - cpu_before, (plan.device_bytes)() - device_before)
         });
         let syncs = site.audit(&runs);
 
@@ -209,18 +206,6 @@ impl Running {
         }
         readings
     }
-}
-
-/// Returns how long a side of a comparison runs at a time. A turn begins and ends with no write in
-/// flight, so it must last for many commits.
-fn turn_length(load: Load, site: &Site) -> Duration {
-    let sync = site.model.as_ref().map_or(Duration::ZERO, |model| model.sync);
-    let least = match load {
-        Load::InFlight(writes) => Duration::from_micros(30 * writes.max(1000) as u64),
-        // A queue needs time to build up.
-        Load::Rate(_) => Duration::from_millis(200),
-    };
-    least.max(30 * (site.round_trip.duration() + sync))
 }
 
 /// Writes 32 MiB, and goes on until each log of `reused` has taken more bytes than its files have.

@@ -3,8 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kv_db::machine::CheckpointOptions;
 use kv_db::node::directory_opener;
+use raftstore::StoreId;
 use raftstore::disk::WriteRoute;
+use raftstore::store::StoreConfig;
 
 use crate::measure::cpu::cpu_time;
 use crate::measure::delay::RoundTrip;
@@ -59,6 +62,20 @@ pub enum Rung {
     LogOneByOne,
     /// The log, the keys and their checkpoints. It has no model of disks or of a network.
     KeyValue,
+}
+
+impl Rung {
+    /// Returns how many writes are enough for a compaction, or with a database, for a checkpoint.
+    #[must_use]
+    pub fn cycle(self, window: usize, payload_bytes: usize) -> f64 {
+        if self != Rung::KeyValue {
+            return StoreConfig::new(StoreId(1)).compact_entries as f64;
+        }
+
+        // A batch takes at least a block of the log, which also grows during the checkpoint.
+        let log_bytes = 1.5 * CheckpointOptions::default().log_bytes_min as f64;
+        log_bytes / payload_bytes.max(4096 / window) as f64
+    }
 }
 
 /// Three stores that reuse their logs, for criterion.

@@ -1,27 +1,13 @@
-//! Starts real servers, and talks to them one command at a time.
+//! Talks to real servers, one command at a time.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use kv_db::internal::resp::put_command;
 
 /// How long a server may take to start, or to answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Returns a command for `raftkv` without the options in the environment, which would change what
-/// is measured.
-pub(super) fn server_command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"RAFTKV_") {
-            command.env_remove(name);
-        }
-    }
-    command
-}
 
 /// A Redis client for replies that are a number or text.
 pub(super) struct Connection(BufReader<TcpStream>);

@@ -15,7 +15,7 @@ use crate::measure::cells::{self, Cell, figure};
 use crate::measure::cpu::cpu_time;
 use crate::measure::options::FigureOptions;
 use crate::measure::rig::client::Load;
-use crate::measure::rig::{Plan, Start, Subject};
+use crate::measure::rig::{Plan, SECS, Start, Subject};
 use crate::workloads::store::commit::Contender;
 use crate::workloads::store::device;
 pub use crate::workloads::store::replicated_log::{OpenDisk, Sink, Stores, Waiter};
@@ -53,7 +53,7 @@ pub fn run(options: &FigureOptions) {
         payloads: options.payloads(&[256]),
         loads: Load::list(&options.clients(&[]), &options.rate),
         in_passes: options.pass,
-        time: options.time(0.7),
+        time: options.time(SECS),
         cpu_time,
         device_bytes: device::bytes_written,
     };

@@ -29,10 +29,11 @@ use raftstore::{RegionId, StoreChange};
 use self::load::{Load, PAYLOAD, Run, Shape};
 use self::quick::{scaled, seconds};
 use crate::measure::options::{FigureOptions, first_of};
+use crate::measure::processes::{Outcome, processor_time};
 use crate::report::statistics::median;
 use crate::report::text::print;
 use crate::workloads::memory::heap_bytes;
-use crate::workloads::store::servers::{Outcome, STILL, processor_time};
+use crate::workloads::store::servers::STILL;
 
 const REGIONS: u16 = 100;
 const IN_FLIGHT: usize = 512;

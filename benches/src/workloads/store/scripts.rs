@@ -8,9 +8,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::connection::{Connection, encode};
-use super::servers::{Outcome, Servers};
+use super::servers::Servers;
 use crate::measure::builds::build_server;
 use crate::measure::options::FigureOptions;
+use crate::measure::processes::Outcome;
 use crate::report::statistics::median;
 use crate::report::text::print;
 

@@ -1,18 +1,15 @@
-//! Starts a cluster of real processes on loopback, and reads their processor time.
+//! Starts a cluster of real processes, and waits until it takes writes.
 
 use std::cell::Cell;
-use std::error::Error;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use kv_db::internal::spread_key;
 
-use crate::workloads::store::connection::{Connection, PATIENCE, encode, server_command};
-
-pub(super) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+use crate::measure::processes::{Outcome, Processes, free_addresses, server_command};
+use crate::workloads::store::connection::{Connection, PATIENCE, encode};
 
 /// The planner leaves a region alone for three seconds after moving its leader.
 pub(super) const STILL: Duration = Duration::from_secs(4);
@@ -27,8 +24,7 @@ pub(super) struct Servers {
     pub(super) is_redis: bool,
     /// Of the three servers that take writes.
     pub(super) addresses: Vec<SocketAddr>,
-    processes: Vec<Child>,
-    dir: PathBuf,
+    pub(super) processes: Processes,
     seed: Cell<u64>,
 }
 
@@ -40,17 +36,9 @@ impl Servers {
         program: &Path,
         regions: usize,
     ) -> Outcome<Servers> {
-        let addresses = free_addresses(6)?;
-        let (clients, peers) = addresses.split_at(3);
-        let mut servers = Servers::new(name, dir, clients);
-
-        let peers: Vec<_> = (1..).zip(peers).map(|(id, peer)| format!("{id}={peer}")).collect();
-        for (id, address) in (1..).zip(clients) {
-            let mut command = server_command(program);
-            command.args(["server", "--log", "error", "--id", &id.to_string()]);
-            command.args(["--peers", &peers.join(","), "--listen", &address.to_string()]);
-            servers.spawn(command.arg("--data"))?;
-        }
+        let mut servers = Servers::new(name, dir, &[]);
+        let clients = servers.processes.raftkv(program, &[])?;
+        servers.addresses.clone_from(&clients);
         clients.iter().try_for_each(|address| servers.insist(*address, &["DEL", "k"], "0"))?;
 
         for number in 1..regions {
@@ -78,7 +66,11 @@ impl Servers {
 
         let mut command = server_command(program);
         command.args(["cluster", "--log", "error", "--stores", "3"]);
-        servers.spawn(command.args(["--port", &clients[0].port().to_string(), "--data"]))?;
+        servers.processes.spawn(command.args([
+            "--port",
+            &clients[0].port().to_string(),
+            "--data",
+        ]))?;
         clients.iter().try_for_each(|address| servers.insist(*address, &["DEL", "k"], "0"))?;
         Ok(servers)
     }
@@ -92,11 +84,8 @@ impl Servers {
 
         let port = |address: &SocketAddr| address.port().to_string();
         for (node, bus) in nodes.iter().zip(buses) {
-            let mut command = Command::new(program);
-            command.args(["--bind", "127.0.0.1", "--port", &port(node), "--save", ""]);
-            command.args(["--cluster-enabled", "yes", "--cluster-port", &port(bus)]);
-            command.args(["--appendonly", "yes", "--appendfsync", "always"]);
-            servers.spawn(command.arg("--dir"))?;
+            let options = ["--cluster-enabled", "yes", "--cluster-port", &port(bus)];
+            servers.processes.redis(program, node.port(), &options)?;
             servers.insist(*node, &["PING"], "PONG")?;
         }
 
@@ -117,27 +106,15 @@ impl Servers {
     }
 
     fn new(name: &'static str, dir: &Path, addresses: &[SocketAddr]) -> Servers {
-        let dir = dir.join(format!("servers-{name}"));
-        let _ = fs::remove_dir_all(&dir);
-        let (addresses, seed) = (addresses.to_vec(), Cell::new(0));
-        Servers { name, is_redis: false, addresses, processes: Vec::new(), dir, seed }
-    }
-
-    /// Runs a command with a new directory as its last argument.
-    fn spawn(&mut self, command: &mut Command) -> Outcome {
-        let dir = self.dir.join(self.processes.len().to_string());
-        fs::create_dir_all(&dir)?;
-        let process = command.arg(dir).stdout(Stdio::null()).spawn();
-        let program = command.get_program().display();
-        self.processes.push(process.map_err(|error| format!("{program}: {error}"))?);
-        Ok(())
+        let (addresses, processes) = (addresses.to_vec(), Processes::new(dir, name));
+        Servers { name, is_redis: false, addresses, processes, seed: Cell::new(0) }
     }
 
     /// Repeats a command until it gets this reply, as long as all servers run.
     fn insist(&mut self, address: SocketAddr, words: &[&str], expected: &str) -> Outcome {
         let end = Instant::now() + PATIENCE;
         loop {
-            for process in &mut self.processes {
+            for process in &mut self.processes.children {
                 if let Some(status) = process.try_wait()? {
                     return Err(format!("a server has ended with {status}").into());
                 }
@@ -155,44 +132,10 @@ impl Servers {
     pub(super) fn next_seed(&self) -> u64 {
         self.seed.replace(self.seed.get() + 1)
     }
-
-    pub(super) fn processor_time(&self) -> Outcome<Duration> {
-        let times = self.processes.iter().map(|process| processor_time(process.id()));
-        Ok(times.sum::<Option<Duration>>().ok_or("measuring processor time needs Linux")?)
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-        let _ = fs::remove_dir_all(&self.dir);
-    }
-}
-
-/// Returns ports below those that the system gives to outgoing connections.
-fn free_addresses(count: usize) -> Outcome<Vec<SocketAddr>> {
-    let all = (24_000..32_000).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let free: Vec<_> = all.filter(|it| TcpListener::bind(it).is_ok()).take(count).collect();
-    if free.len() == count { Ok(free) } else { Err("there are too few free ports".into()) }
 }
 
 fn call(address: SocketAddr, words: &[&str]) -> io::Result<String> {
     Connection::open(address)?.call(&encode(words))
-}
-
-/// Returns how long a process and its finished children have run. This needs Linux.
-pub(super) fn processor_time(process: u32) -> Option<Duration> {
-    /// The kernel reports this many ticks per second, whatever its own clock is.
-    const TICKS: u32 = 100;
-
-    let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // Fields 14 to 17 are the times in user and kernel mode. The name is the second.
-    let times = text.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
-    let ticks: Option<u64> = times.map(|ticks| ticks.parse::<u64>().ok()).sum();
-    Some(Duration::from_secs(ticks?) / TICKS)
 }
 
 #[cfg(test)]

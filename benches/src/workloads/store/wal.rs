@@ -13,9 +13,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use raftstore::StoreId;
 use raftstore::disk::WriteRoute;
-use raftstore::store::StoreConfig;
 
 use crate::measure::cells::{self, Cell, Figure, Latencies, during, figure};
 use crate::measure::options::FigureOptions;
@@ -56,8 +54,8 @@ impl SharedLog {
     }
 
     fn create(&self) -> BenchLog {
-        // As much log as a busy group retains.
-        let entries = StoreConfig::new(StoreId(1)).compact_entries;
+        // About as much log as a busy group retains between two checkpoints.
+        let entries = 16_384;
         BenchLog::create_with(&self.dir, self.route, self.groups * entries * PAYLOAD as u64)
     }
 

@@ -12,9 +12,10 @@ use self::clients::{Clients, Command, Workload};
 use super::quick::{scaled, seconds};
 use crate::measure::builds::build_server;
 use crate::measure::options::FigureOptions;
+use crate::measure::processes::Outcome;
 use crate::report::statistics::median;
 use crate::report::text::print;
-use crate::workloads::store::servers::{Outcome, Servers};
+use crate::workloads::store::servers::Servers;
 
 const WORKLOADS: [(&str, Workload); 6] = [
     ("set/510x1", Workload { command: Command::Set, clients: 510, depth: 1 }),
@@ -90,9 +91,9 @@ fn compare(
     for _ in 0..rounds(options) {
         for (servers, rounds) in &mut results {
             let mut clients = Clients::connect(servers, workload, keys)?;
-            let before = servers.processor_time()?;
+            let before = servers.processes.processor_time()?;
             let requests = clients.run_for(seconds(options, 2.0))?.len() as u64;
-            rounds.push((servers.processor_time()? - before, requests * workload.keys()));
+            rounds.push((servers.processes.processor_time()? - before, requests * workload.keys()));
         }
         results.reverse();
     }

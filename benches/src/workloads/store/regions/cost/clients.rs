@@ -8,9 +8,10 @@ use kv_db::internal::spread_key;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
+use crate::measure::processes::Outcome;
 use crate::workloads::store::connection::PATIENCE;
 use crate::workloads::store::regions::load::PAYLOAD;
-use crate::workloads::store::servers::{Outcome, REDIS_TAGS, Servers};
+use crate::workloads::store::servers::{REDIS_TAGS, Servers};
 
 const VALUE: &[u8] = &[b'v'; PAYLOAD];
 

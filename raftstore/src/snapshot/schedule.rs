@@ -23,7 +23,7 @@
 //! save that takes longer than that anyway has no pauses.
 //!
 //! That is too short to hide a large save from clients. A machine that can tell when its save holds
-//! too much memory may ask for *slow* saves. While there are writes, those take a third of the time
+//! too much memory may ask for *slow* saves. While there are writes, those take 30 % of the time
 //! until the next one is due, but they write at least 8 MiB per second.
 //!
 //! ```text
@@ -53,8 +53,9 @@ const LOG_BYTES_REUSED: u64 = LOG_BYTES_SMALL;
 /// or disk space that it will free.
 const SAVE_MILLIS: u64 = 2000;
 
-/// A slow save takes this fraction of the log between two saves. A restart replays that much more.
-const SLOW_SHARE: u64 = 3;
+/// A slow save takes this percentage of the log between two saves. With a third, a restart just before
+/// its end took half as long again as without slow saves.
+const SLOW_PERCENT: u64 = 30;
 
 /// A slow save writes this much per second, however slowly the log grows.
 const SLOW_BYTES_PER_SECOND: u64 = 8 << 20;
@@ -358,8 +359,9 @@ impl SaveSchedule {
         // Only entries count here, so with the padding of small batches, fewer of them make a save due.
         // A save that begins late, as after a restart, has to make up for that.
         let (bytes, interval) = (sizes.next_file_bytes(), self.interval_bytes(sizes));
-        let left = interval.saturating_add(interval / SLOW_SHARE).saturating_sub(self.grown);
-        let log_bytes = left.min(self.grown / SLOW_SHARE);
+        let left =
+            interval.saturating_add(interval / 100 * SLOW_PERCENT).saturating_sub(self.grown);
+        let log_bytes = left.min(self.grown / 100 * SLOW_PERCENT);
         Pace { bytes, log_bytes, millis: bytes / (SLOW_BYTES_PER_SECOND / 1000) }
     }
 

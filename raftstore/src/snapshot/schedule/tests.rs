@@ -204,22 +204,22 @@ fn a_save_only_pauses_in_the_background_and_with_space_to_spare() {
     assert!(!pauses(Fixed { free: FREE_BYTES_LOW, ..ROOMY }, true));
 }
 
-/// Begins a slow save of 96 MiB, after this much log. One is due after 96 MiB.
+/// Begins a slow save of 100 MiB, after this much log. One is due after 100 MiB.
 fn slow_save(grown: u64) -> (SaveSchedule, Arc<Pacer>) {
     let mut schedule = SaveSchedule::new(64 * MIB, 100);
     schedule.slow_down();
     schedule.grew(grown);
-    let pacer = schedule.begin(&Fixed { state: 96 * MIB, ..ROOMY }, true);
+    let pacer = schedule.begin(&ROOMY, true);
     (schedule, pacer)
 }
 
 #[test]
-fn a_slow_save_takes_a_third_of_the_log_or_a_time_that_follows_its_size() {
+fn a_slow_save_takes_a_share_of_the_log_or_a_time_that_follows_its_size() {
     // On time, with a log that is half padding, and late.
-    for (grown, log) in [(96, 32), (48, 16), (116, 12)] {
+    for (grown, log) in [(100, 30), (50, 15), (120, 10)] {
         let (mut schedule, pacer) = slow_save(grown * MIB);
-        let pauses = |millis| pacer.pause_millis(96 * MIB, millis).is_some();
-        assert!(pauses(11_900) && !pauses(12_100));
+        let pauses = |millis| pacer.pause_millis(100 * MIB, millis).is_some();
+        assert!(pauses(12_400) && !pauses(12_600));
 
         schedule.grew((log - 1) * MIB);
         assert!(pauses(3000));
@@ -231,8 +231,8 @@ fn a_slow_save_takes_a_third_of_the_log_or_a_time_that_follows_its_size() {
 
 #[test]
 fn a_slow_save_speeds_up_while_there_are_no_writes() {
-    let (mut schedule, pacer) = slow_save(96 * MIB);
-    let pauses = || pacer.pause_millis(96 * MIB, 3000).is_some();
+    let (mut schedule, pacer) = slow_save(100 * MIB);
+    let pauses = || pacer.pause_millis(100 * MIB, 3000).is_some();
     (1..IDLE_TICKS).for_each(|_| schedule.tick(&ROOMY));
     assert!(pauses());
     schedule.tick(&ROOMY);
@@ -243,7 +243,7 @@ fn a_slow_save_speeds_up_while_there_are_no_writes() {
 
 #[test]
 fn a_save_stops_pausing_once_the_disk_is_almost_full() {
-    let (mut schedule, pacer) = slow_save(96 * MIB);
+    let (mut schedule, pacer) = slow_save(100 * MIB);
     for (free, pauses) in [(328, true), (327, false)] {
         schedule.tick(&Fixed { free: free * MIB, ..ROOMY });
         assert_eq!(pacer.pause_millis(MIB, 0).is_some(), pauses);

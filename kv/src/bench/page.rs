@@ -185,9 +185,11 @@ impl BenchReport {
 
     fn write_facts(&self, page: &mut String) {
         page.push_str("<h2>Where and how</h2>\n<table class=\"facts\">\n");
+        // An interrupt cuts the last one short.
+        let times = self.points.iter().map(|point| format!("{:.1} s", point.measured.seconds));
         let rows = self.environment.rows().into_iter().chain([
             ("floor", self.floor_line()),
-            ("measured", format!("{} s each", self.options.duration.as_secs_f64())),
+            ("measured", times.collect::<Vec<_>>().join(", ")),
             ("warm-up", format!("{} s each", self.options.warm_up.as_secs_f64())),
             ("verified", self.verdict_line()),
         ]);

@@ -1,7 +1,8 @@
 //! The rules for splits and merges, and what they do to sessions.
 
 use raftstore::internal::versions::SPLIT_VERSION;
-use raftstore::{Epoch, LocalRead, Refusal, RegionId};
+use raftstore::machine::{Machine, SnapshotSource};
+use raftstore::{Epoch, LocalRead, Refusal, RegionId, StoreId};
 
 use super::rig::{FIRST, Rig};
 use super::transactions::expiring;
@@ -15,6 +16,7 @@ use crate::machine::MERGE_BYTES_MAX;
 use crate::machine::callback::KvCallback;
 use crate::machine::query::{LazyAnswer, Query};
 use crate::machine::sessions::{self, SESSIONS_MAX};
+use crate::persist::snapshot::RegionSnapshot;
 
 /// Increments a key within a session.
 fn count(rig: &mut Rig, key: &'static str, id: u64, sequence: u64) -> Answer<OpResult> {
@@ -36,6 +38,22 @@ fn flood(rig: &mut Rig, key: &'static str, sessions: u64) {
 
 fn try_to_retire(rig: &mut Rig, region: RegionId) -> Answer<()> {
     rig.try_lock(region, None, Scope::Merge, Request::default()).map(drop)
+}
+
+#[test]
+fn a_change_of_replicas_hurries_a_check() {
+    let (mut rig, left, right) = Rig::halves();
+    rig.leader.replica_changes(StoreId(1));
+    let _check = RegionSnapshot::of(&rig.reader(), right).unwrap().for_single_use();
+    let is_hurried = |rig: &mut Rig| {
+        rig.leader.replica_changes(StoreId(1));
+        rig.reader().views()[0].is_hurried()
+    };
+
+    rig.op(Op::put("x", "v"));
+    assert!(!is_hurried(&mut rig));
+    rig.merge(left, right);
+    assert!(is_hurried(&mut rig));
 }
 
 #[test]

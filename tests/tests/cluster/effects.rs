@@ -305,7 +305,7 @@ fn a_script_holds_and_releases_snapshots_and_requests() {
 }
 
 /// Lets all messages of Raft pass, so that the cluster could commit a forwarded write.
-struct OnlyPackets<F>(F);
+pub(crate) struct OnlyPackets<F>(pub(crate) F);
 
 impl<F: MessageFilter> MessageFilter for OnlyPackets<F> {
     fn passage(&self, _: StoreId, _: StoreId, _: &PeerMessage) -> Passage {

@@ -2,10 +2,13 @@
 //! their election timeout.
 
 use harness::cluster::Cluster;
+use harness::filter::{Drop, Which};
 use harness::sim::{SimOptions, ms};
-use kv_db::Op;
 use kv_db::service::{StoreHealth, Trouble};
-use raftstore::StoreId;
+use kv_db::{Op, OpResult};
+use raftstore::{RegionId, StoreId};
+
+use crate::effects::OnlyPackets;
 
 /// The shortest election timeout (the longest is twice that).
 const ELECTION: u64 = 100;
@@ -47,6 +50,37 @@ fn a_leader_whose_disk_hangs_is_replaced() {
         assert!(took < ms(4 * ELECTION), "seed {seed}: after {took} us");
         cluster.must_put("k", "2");
         assert_eq!(write_for(&mut cluster, 2000).len(), 1, "seed {seed}: it is left in peace");
+    }
+}
+
+#[test]
+fn followers_that_apply_late_read_from_the_leader_until_they_catch_up() {
+    let (leader, followers) = (StoreId(1), [StoreId(2), StoreId(3)]);
+    for seed in 0..4 {
+        let mut cluster = Cluster::sim(3, seed);
+        let region = if seed % 2 == 0 { RegionId::FIRST } else { cluster.must_split("a").id };
+        cluster.must_transfer_leader(RegionId::FIRST, leader);
+        cluster.must_transfer_leader(region, leader);
+        cluster.run_for(ms(1000));
+        let must_read = |cluster: &mut Cluster| {
+            for store in followers {
+                let answer = cluster.route_within(store, Op::get("k").into(), ms(50));
+                let value = OpResult::Value(Some("v".into()));
+                assert_eq!(answer.map(|it| it.results), Ok(vec![value]), "seed {seed}");
+            }
+        };
+
+        let until = cluster.now() + ms(500);
+        let world = cluster.sim_mut().expect("simulated").world_mut();
+        followers.into_iter().for_each(|store| world.hang_machine(store, until));
+        cluster.route(leader, Op::put("k", "v").into());
+        cluster.run_for(ms(300));
+        must_read(&mut cluster);
+
+        // Only Raft's messages reach the leader now, so it can't answer for them.
+        cluster.run_for(ms(500));
+        cluster.add_filter(OnlyPackets(Drop(Which::all().to(leader))));
+        must_read(&mut cluster);
     }
 }
 

@@ -69,6 +69,8 @@ pub(crate) struct Context {
     pub(crate) pins: Mutex<BTreeMap<RegionId, Duration>>,
     /// Lock this after the directory, and before the census.
     pub(crate) amended: RwLock<Option<Amended>>,
+    /// The regions in which this store has yet to apply entries that were committed a pass ago.
+    pub(crate) applies_late: RwLock<BTreeSet<RegionId>>,
     /// See [`Context::deputy`], or 0.
     pub(crate) deputy: AtomicU64,
     /// A graceful stop has begun.
@@ -129,7 +131,9 @@ impl Context {
         let (me, region) = (self.store(), status.region.id);
         let keeps_up = || {
             let (now, census) = (self.now(), self.census().lock());
-            census.can_serve(me, now) && !census.is_pending(me, region, now)
+            census.can_serve(me, now)
+                && !census.is_pending(me, region, now)
+                && !self.applies_late.read().contains(&region)
         };
         let is_full_member = region == RegionId::FIRST || is_voter(status);
         status.leader == Some(me) || (is_full_member && keeps_up())

@@ -4,10 +4,10 @@
 //! adds those with new entries, expired keys or unfinished work, and a slice of all others. Idle
 //! regions thus cost next to nothing, and a change without an entry is noticed when its slice comes up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use raft::Term;
+use raft::{Index, Term};
 use raftstore::internal::versions::HEALTH_VERSION;
 use raftstore::store::{DiskStatus, RegionStatus};
 use raftstore::{Region, RegionId, StoreId};
@@ -33,6 +33,8 @@ pub(super) struct Passes {
     /// Of the first region. Only that tells of a step while some stores are too old to report theirs.
     offset: Option<WallOffset>,
     was_disk_well: bool,
+    /// The commit index at the last pass, in the regions that had entries left to apply.
+    commits: BTreeMap<RegionId, Index>,
 }
 
 impl Passes {
@@ -58,6 +60,7 @@ impl Upkeep {
         let mut regions = std::mem::take(&mut *context.urgent.lock());
         if is_pass {
             regions.extend(self.regions_of_pass(now));
+            self.watch_applying(regions.iter().copied());
         }
 
         let led: Vec<RegionStatus> =
@@ -91,6 +94,7 @@ impl Upkeep {
         let Some(first) = first.filter(|_| self.is_pass_due(self.context.now())) else {
             return Ticked { is_busy, pass: None };
         };
+        self.watch_applying([RegionId::FIRST]);
         let region_bytes = self.context.shared.directory.read().header.region_bytes;
         if region_bytes > 0 && self.leader.stamp(&first).is_some() {
             self.keep_up(RegionId::FIRST, may_split);
@@ -99,6 +103,21 @@ impl Upkeep {
         let led = || Vec::from_iter(self.status_if_led(RegionId::FIRST));
         let has_beats = first.region.version >= HEALTH_VERSION;
         Ticked { is_busy, pass: has_beats.then(|| self.end_pass(first, led())) }
+    }
+
+    /// Finds the regions whose reads the leader should answer. A follower acknowledges entries before
+    /// it applies them, so its leader neither slows down for a slow state machine, nor reports it.
+    fn watch_applying(&self, regions: impl IntoIterator<Item = RegionId>) {
+        let earlier = std::mem::take(&mut self.work.lock().passes.commits);
+        let (mut commits, mut late) = (BTreeMap::new(), BTreeSet::new());
+        for id in regions.into_iter().chain(earlier.keys().copied()) {
+            let Some(status) = self.context.host.status(id) else { continue };
+            commits.extend((status.applied < status.commit).then_some((id, status.commit)));
+            late.extend(earlier.get(&id).is_some_and(|it| status.applied < *it).then_some(id));
+        }
+
+        self.work.lock().passes.commits = commits;
+        *self.context.applies_late.write() = late;
     }
 
     fn end_pass(&self, first: RegionStatus, led: Vec<RegionStatus>) -> Pass {

@@ -355,18 +355,31 @@ impl ProgressLine {
 
 #[cfg(test)]
 mod tests {
+    use std::rc::Rc;
+
     use super::*;
 
+    /// A load ends after this many requests, since a stall could use up any short duration.
+    const REQUESTS: u64 = 30;
+
     /// Responds to each request after a fixed delay.
+    #[derive(Default)]
     struct Delayed {
         delay: Duration,
         waiting: VecDeque<(Instant, usize, LoadJob)>,
         most: usize,
+        sent: u64,
+        has_enough: Rc<AtomicBool>,
     }
 
     impl Delayed {
         fn new(delay: Duration) -> Delayed {
-            Delayed { delay, waiting: Default::default(), most: 0 }
+            Delayed { delay, ..Delayed::default() }
+        }
+
+        fn measure(&mut self, clients: &mut [BenchClient], rate: Option<f64>) -> Measured {
+            let load = Load { interrupt: &Rc::clone(&self.has_enough), ..load(rate) };
+            measure(self, clients, load, &mut ProgressLine::hidden()).unwrap()
         }
     }
 
@@ -374,6 +387,8 @@ mod tests {
         fn send(&mut self, who: usize, _: &BenchClient, job: LoadJob) -> Result<(), BenchError> {
             self.waiting.push_back((Instant::now() + self.delay, who, job));
             self.most = self.most.max(self.waiting.len());
+            self.sent += 1;
+            self.has_enough.store(self.sent >= REQUESTS, Ordering::Relaxed);
             Ok(())
         }
 
@@ -387,7 +402,7 @@ mod tests {
 
     fn load(rate: Option<f64>) -> Load<'static> {
         static NEVER: AtomicBool = AtomicBool::new(false);
-        let (warm_up, duration) = (Duration::ZERO, Duration::from_millis(100));
+        let (warm_up, duration) = (Duration::ZERO, Duration::from_secs(60));
         Load { workload: Workload::Put, batch: 3, rate, warm_up, duration, interrupt: &NEVER }
     }
 
@@ -399,10 +414,10 @@ mod tests {
     fn a_closed_loop_keeps_one_batch_per_client_in_flight() {
         let mut port = Delayed::new(Duration::from_millis(1));
         let mut clients = clients();
-        let measured = measure(&mut port, &mut clients, load(None), &mut ProgressLine::hidden());
+        let measured = port.measure(&mut clients, None);
         assert_eq!(port.most, 6);
         let acknowledged: u64 = clients.iter().map(|client| client.acknowledged).sum();
-        assert!(acknowledged >= measured.unwrap().done && acknowledged > 6);
+        assert!(acknowledged >= measured.done && acknowledged >= REQUESTS);
     }
 
     /// Six concurrent requests of 20 ms each make 300 per second. At a rate of 1000, most requests
@@ -410,9 +425,7 @@ mod tests {
     #[test]
     fn an_open_loop_counts_the_wait_before_sending() {
         let mut port = Delayed::new(Duration::from_millis(20));
-        let mut clients = clients();
-        let load = load(Some(1000.0));
-        let measured = measure(&mut port, &mut clients, load, &mut ProgressLine::hidden()).unwrap();
+        let measured = port.measure(&mut clients(), Some(1000.0));
         assert!(measured.at(100.0) > 40_000_000, "{measured:?}");
     }
 

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use harness::processes::{ChildProcess, LONG, ProcessCluster, RedisClient, RedisReply, wait_for};
+use harness::processes::{ChildProcess, LONG, ProcessCluster, RedisReply, wait_for};
 use tempfile::TempDir;
 
 use crate::program::run;
-use crate::{PROGRAM, start};
+use crate::split_backup::back_up;
+use crate::{PROGRAM, regions, start};
 
 #[test]
 fn a_backup_has_its_name_only_when_it_is_whole() {
@@ -22,8 +23,7 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
     wait_for("a write", LONG, set).unwrap();
     let follower = stores.address(2).to_string();
 
-    let (code, says) = run(&["backup", &follower, name]);
-    assert_eq!(code, 0, "{says}");
+    let says = back_up(stores.address(2), name);
     assert!(says.starts_with(&format!("{name}: 1 keys, ")), "{says}");
     let (code, says) = run(&["backup", &follower, name]);
     assert_eq!((code, names()), (1, 1), "{says}");
@@ -101,7 +101,7 @@ fn a_restored_store_keeps_the_password_of_the_restore_and_takes_its_usual_option
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     assert_eq!(ask(address, "SET k v"), "OK");
-    assert_eq!(run(&["backup", &address.to_string(), &path("backup")]).0, 0);
+    back_up(address, &path("backup"));
     stores.kill(0).unwrap();
     fs::remove_dir_all(stores.data(0)).unwrap();
 
@@ -134,7 +134,7 @@ fn three_empty_disks_and_a_backup_make_a_cluster() {
     let session = ask(address, "SESSION");
     let once = format!("ONCE {session} 1 INCR n");
     assert_eq!(ask(address, &once), "1");
-    assert_eq!(run(&["backup", &stores.address(1).to_string(), &file]).0, 0);
+    back_up(stores.address(1), &file);
     assert_eq!(ask(address, "SET late 1"), "OK");
 
     for store in 0..3 {
@@ -164,17 +164,13 @@ fn three_empty_disks_and_a_backup_make_a_cluster() {
     }
     let _restored = [0, 1, 2].map(|store| start_with_data_alone(&stores, store));
     assert_eq!(ask(address, &once), "1", "the session knows that it was done");
-    assert_eq!(ask(address, "INCR n"), "2");
+    assert_eq!(ask(address, &format!("ONCE {session} 2 INCR n")), "2");
     assert_eq!(ask(address, "EXISTS late"), "0");
 }
 
-/// Asks a store until it is ready to answer.
+/// Sends a command that can safely be repeated, and returns its definite reply as text.
 fn ask(address: SocketAddr, line: &str) -> String {
-    let reply = || {
-        let mut client = RedisClient::open(address, LONG).ok()?;
-        Some(client.ask(line)).filter(|reply| !reply.is_error("TRYAGAIN "))
-    };
-    wait_for(line, LONG, reply).unwrap().text()
+    regions::ask(address, line).text()
 }
 
 /// Starts a store whose directory knows all addresses.
@@ -204,7 +200,7 @@ fn the_last_store_of_three_recovers_alone() {
     let set = || stores.ask(0, &["SET", "k", "v"]).filter(RedisReply::is_ok);
     wait_for("a write", LONG, set).unwrap();
     // The last store can only return this write if it has it on disk.
-    assert_eq!(stores.ask(0, &["GET", "k"]).unwrap().text(), "v");
+    assert_eq!(ask(stores.address(0), "GET k"), "v");
     let (address, data) = (stores.address(0), option(&stores.args(0), "--data"));
     let (code, says) = run(&["recover", &data, "--yes"]);
     assert!(code == 1 && says.contains("in use by"), "{code}: {says}");

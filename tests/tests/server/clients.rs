@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 
 use harness::processes::{LONG, ProcessCluster, RedisReply, wait_for};
 
+use crate::regions::ask;
 use crate::{report_missing, start};
 
 /// Starts three stores. Returns them, and their order beginning with the leader.
@@ -16,7 +17,7 @@ fn cluster() -> (ProcessCluster, Vec<usize>) {
         let serves = || stores.ask(store, &["SET", "first", "x"])?.is_ok().then_some(());
         wait_for("service", LONG, serves).unwrap();
     }
-    assert!(stores.ask(0, &["DEL", "first"]).is_some());
+    assert!(!ask(stores.address(0), "DEL first").is_error(""));
     let leader = wait_for("a leader", LONG, || stores.leader()).unwrap();
     (stores, (0..3).map(|n| (leader + n) % 3).collect())
 }
@@ -31,8 +32,14 @@ pub(crate) fn is_installed(program: &str, args: &[&str]) -> bool {
     is_there
 }
 
-/// Runs a client against a store, and returns its output.
-fn run(stores: &ProcessCluster, store: usize, program: &str, args: &[&str], input: &str) -> String {
+/// Runs a client against a store, and returns its output: as `Err` if it has a temporary error.
+fn run(
+    stores: &ProcessCluster,
+    store: usize,
+    program: &str,
+    args: &[&str],
+    input: &str,
+) -> Result<String, String> {
     let port = stores.address(store).port().to_string();
     let mut command = Command::new(program);
     command.args(["-p", &port]).args(args);
@@ -45,8 +52,11 @@ fn run(stores: &ProcessCluster, store: usize, program: &str, args: &[&str], inpu
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
+    if text.contains("TRYAGAIN ") || text.contains("UNKNOWN ") {
+        return Err(text);
+    }
     assert!(output.status.success(), "{program} {args:?}: {text}");
-    text
+    Ok(text)
 }
 
 #[test]
@@ -54,34 +64,55 @@ fn redis_cli() {
     if !is_installed("redis-cli", &["--version"]) {
         return;
     }
-    let (stores, order) = cluster();
-    let cli = |n: usize, args: &[&str]| run(&stores, order[n], "redis-cli", args, "");
-    assert_eq!(cli(0, &["set", "name", "kim"]), "OK\n");
-    assert_eq!(cli(1, &["get", "name"]), "kim\n");
-    assert_eq!(cli(2, &["-3", "get", "none"]), "\n");
-    assert_eq!(cli(2, &["--no-raw", "-3", "get", "none"]), "(nil)\n");
-    assert_eq!(cli(1, &["--no-raw", "incrby", "n", "42"]), "(integer) 42\n");
-    let unknown = cli(0, &["nosuch", "a", "b"]);
+
+    // A write that an election interrupts may have taken effect, so start over with new stores.
+    for _ in 0..5 {
+        let (stores, order) = cluster();
+        let term = lowest_term(&stores);
+        let Err(output) = use_redis_cli(&stores, &order) else { return };
+        let has_elected = || (lowest_term(&stores) > term).then_some(());
+        wait_for("an election that explains it", LONG, has_elected).expect(&output);
+    }
+    panic!("each attempt was interrupted by an election");
+}
+
+fn lowest_term(stores: &ProcessCluster) -> u64 {
+    let term = |at| {
+        let info = ask(at, "INFO raft").text();
+        info.lines().find_map(|line| line.strip_prefix("term:")?.parse().ok()).unwrap()
+    };
+    stores.addresses().into_iter().map(term).min().unwrap()
+}
+
+fn use_redis_cli(stores: &ProcessCluster, order: &[usize]) -> Result<(), String> {
+    let cli = |n: usize, args: &[&str]| run(stores, order[n], "redis-cli", args, "");
+    assert_eq!(cli(0, &["set", "name", "kim"])?, "OK\n");
+    assert_eq!(cli(1, &["get", "name"])?, "kim\n");
+    assert_eq!(cli(2, &["-3", "get", "none"])?, "\n");
+    assert_eq!(cli(2, &["--no-raw", "-3", "get", "none"])?, "(nil)\n");
+    assert_eq!(cli(1, &["--no-raw", "incrby", "n", "42"])?, "(integer) 42\n");
+    let unknown = cli(0, &["nosuch", "a", "b"])?;
     assert_eq!(
         unknown.trim_end(),
         "ERR unknown command 'nosuch', with args beginning with: 'a' 'b'"
     );
-    assert_eq!(cli(1, &["-n", "0", "exists", "name", "n"]), "2\n");
-    assert_eq!(cli(2, &["--scan", "--pattern", "na*"]), "name\n");
-    let leads = |n: &usize| cli(*n, &["info", "raft"]).contains("role:leader\r\n");
+    assert_eq!(cli(1, &["-n", "0", "exists", "name", "n"])?, "2\n");
+    assert_eq!(cli(2, &["--scan", "--pattern", "na*"])?, "name\n");
+    let leads = |n: &usize| cli(*n, &["info", "raft"]).unwrap().contains("role:leader\r\n");
     wait_for("a store to say that it leads", LONG, || (0..3).find(leads)).unwrap();
     // Newer versions send this before they look at the keys.
-    assert_eq!(cli(1, &["READONLY"]).trim(), "OK");
-    assert!(cli(1, &["COMMAND", "LIST"]).contains("client|info"));
-    assert!(cli(1, &["--bigkeys"]).contains("2 strings with"));
-    assert!(cli(1, &["-r", "3", "incr", "n"]).ends_with("45\n"));
+    assert_eq!(cli(1, &["READONLY"])?.trim(), "OK");
+    assert!(cli(1, &["COMMAND", "LIST"])?.contains("client|info"));
+    assert!(cli(1, &["--bigkeys"])?.contains("2 strings with"));
+    assert!(cli(1, &["-r", "3", "incr", "n"])?.ends_with("45\n"));
     let lines: String = (0..2000).map(|n| format!("SET pipe:{n} {n}\r\n")).collect();
-    let piped = run(&stores, order[1], "redis-cli", &["--pipe"], &lines);
+    let piped = run(stores, order[1], "redis-cli", &["--pipe"], &lines)?;
     assert!(piped.contains("errors: 0, replies: 2000"), "{piped}");
-    assert_eq!(cli(2, &["dbsize"]), "2002\n");
+    assert_eq!(cli(2, &["dbsize"])?, "2002\n");
     let script = "MULTI\nSET name lee\nINCR n\nEXEC\nGET name\n";
-    let typed = run(&stores, order[2], "redis-cli", &[], script);
+    let typed = run(stores, order[2], "redis-cli", &[], script)?;
     assert_eq!(typed, "OK\nQUEUED\nQUEUED\nOK\n46\nlee\n");
+    Ok(())
 }
 
 /// For a missing field of `INFO`, it prints the smallest integer.
@@ -117,7 +148,7 @@ fn redis_benchmark() {
             let tests = "ping_inline,ping_mbulk,set,get,incr,mset";
             let args =
                 ["-t", tests, "-n", "1600", "-c", "30", "-r", "100", "-P", pipeline, "--csv"];
-            let told = run(&stores, store, "redis-benchmark", &args, "");
+            let told = run(&stores, store, "redis-benchmark", &args, "").unwrap();
             for test in ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET (10 keys)"] {
                 let line = told.lines().find(|l| l.starts_with(&format!("\"{test}\""))).unwrap();
                 let rate = line.split(',').nth(1).map(|rate| rate.trim_matches('"').parse::<f64>());

@@ -204,14 +204,14 @@ fn regions_split_by_size_and_leave_a_store_before_it_is_removed() {
     let has_regions = |it: &Fields| it.get("regions").is_some_and(|count| count != "0");
     list_until(at, "CTL STORES", |all| all.iter().all(has_regions));
 
-    // A store that is down and has the only replica of a region can't hand it over.
+    // A store that is down and has the only replica of a region can't hand it over. The planner
+    // never takes a store's last region, so once all have one voter, the choice can't go stale.
     let is_in_place = |it: &Fields| !it.contains_key("moving_to");
-    let is_spare = |store: &&str| *store != "1";
+    let is_single = |it: &Fields| is_in_place(it) && it["voters"].len() == 1;
     let only_voter = |all: &[Fields]| {
-        let mut voters = all[1..].iter().filter(|it| is_in_place(it)).map(|it| &it["voters"][..]);
-        voters
-            .find(|it| is_spare(it) && it.len() == 1 && !all[0]["voters"].contains(it))
-            .map(String::from)
+        let is_spare = |store: &String| store != "1" && *store != all[0]["voters"];
+        let spare = all.iter().map(|it| it["voters"].clone()).find(is_spare);
+        spare.filter(|_| all.iter().all(is_single))
     };
     let id = only_voter(&list_until(at, "CTL REGIONS", |all| only_voter(all).is_some())).unwrap();
     let victim = id.parse::<usize>().unwrap() - 1;

@@ -109,13 +109,14 @@ pub(crate) fn path(dir: &TempDir, name: &str) -> String {
     dir.path().join(name).to_str().unwrap().to_owned()
 }
 
-pub(crate) fn back_up(address: SocketAddr, file: &str) {
+/// Takes a backup as soon as there is a leader, and returns the output.
+pub(crate) fn back_up(address: SocketAddr, file: &str) -> String {
     let is_done = || {
         let (code, says) = run(&["backup", &address.to_string(), file]);
         assert!(code == 0 || says.contains("TRYAGAIN "), "{code}: {says}");
-        (code == 0).then_some(())
+        (code == 0).then_some(says)
     };
-    wait_for("a backup", LONG, is_done).unwrap();
+    wait_for("a backup", LONG, is_done).unwrap()
 }
 
 fn regions(address: SocketAddr) -> Vec<String> {

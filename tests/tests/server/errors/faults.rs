@@ -280,8 +280,7 @@ pub(crate) fn a_store_without_memory(told: &SeenErrors) {
 /// The disk fails during a write. This stops the store, but its server should still respond.
 pub(crate) fn a_disk_that_fails(told: &SeenErrors) {
     let (_cluster, mut client, unknown) = until("a write to be interrupted", || {
-        let (cluster, drive) =
-            on_a_drive(|options| options.leader_timeout = Duration::from_millis(200));
+        let (cluster, drive) = on_a_drive(|_| {});
         let mut client = cluster.client(StoreId(1));
         until("the leader to accept writes", || client.ask("SET k v").is_ok().then_some(()));
         // The next disk operation may or may not belong to a request.
@@ -290,8 +289,9 @@ pub(crate) fn a_disk_that_fails(told: &SeenErrors) {
             let reply = client.ask("SET k v");
             reply.is_error("").then_some(reply)
         });
-        // If the store was already stopping when the write arrived, try again with a new one.
-        reply.is_error("UNKNOWN ").then_some((cluster, client, reply))
+        // If the store failed before the write reached its state machine, try again with a new one.
+        let is_hit = reply.is_error("UNKNOWN ") && !reply.is_error("UNKNOWN the leader was lost");
+        is_hit.then_some((cluster, client, reply))
     });
     told.note("SET", unknown, &format!("UNKNOWN the store is shutting down; {MAYBE}"));
     let begin = "TRYAGAIN the store is shutting down; nothing was done";

@@ -60,6 +60,7 @@ pub const CASES: &[Case] = &[
     case("shortened_log", 8, Draft::shortened_log),
     case("long_run", SCALES, Draft::long_run),
     case("long_tail", SCALES, Draft::long_tail),
+    case("many_refusals", SCALES, Draft::many_refusals),
     case("many_terms", SCALES, Draft::many_terms),
     case("churn", 40, Draft::churn),
     case("one_node", 10, |it| it.small(1)),
@@ -546,6 +547,25 @@ impl Draft {
             self.add([Step::WaitDone]);
         }
         self.add([HEAL]);
+    }
+
+    /// Has a follower with a conflicting tail refuse the requests of its leader's earlier term.
+    /// Each refusal seems to answer the latest append. So even a leader that backs up by one entry
+    /// goes back too far, and its next append ends before the tail, as in `long_run`.
+    fn many_refusals(&mut self) {
+        self.plan.nodes = 3;
+        let (nodes, run) = (self.shuffled(), self.size(700));
+        let (leader, follower) = (nodes[0], nodes[1]);
+        self.add([Step::Hurry(leader), Step::Commit(run), Step::Wait(20)]);
+        self.add([Step::Partition(vec![leader]), Step::Hurry(follower), Step::WaitMessages(2)]);
+        self.add([Step::Partition(vec![follower]), Step::Write(vec![follower])]);
+
+        // The leader learns that it is deposed, and wins again.
+        self.add([Step::Hurry(leader), Step::WaitMessages(2), Step::Hurry(leader), Step::Serve]);
+
+        // The follower learns the term from the third node, since an append would remove its tail.
+        self.add([HEAL, Step::Cut { from: leader, to: follower }]);
+        self.add([Step::Hurry(follower), Step::Wait(5), Step::Rewind(follower), HEAL]);
     }
 
     /// Raises the term by failed campaigns, and then deposes one leader after another.

@@ -13,8 +13,12 @@ use super::net::Rates;
 use super::trial::Setup;
 use super::watch::Watch;
 use super::world::World;
-use super::{Checked, Node, Op, answers};
+use super::{Checked, Node, Op, TICK, answers};
 use raftkv_check::time::Time;
+
+/// [`Step::Rewind`] leaves out this many of the oldest messages. Their refusals could take a leader
+/// back beyond the start of its log, and it would then send a snapshot instead of an append.
+const NEVER_REWOUND: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
@@ -57,6 +61,9 @@ pub(super) enum Step {
     Network(Rates),
     /// Delivers earlier messages to this node, lost or not. They are counted from the latest.
     RepeatMessages(u64, Range<usize>),
+    /// Delivers earlier messages to this node, the latest first, except those that never left their
+    /// senders. Its replies keep that order.
+    Rewind(u64),
     Crash(u64),
     Start(u64),
     /// Makes the power fail at a later moment. The node then restarts at once.
@@ -89,7 +96,9 @@ impl Step {
         const LATE: &str = "late messages";
         match self {
             Step::Network(Rates { duplicated: 1.., delayed: 1.., .. }) => &[REPEATED, LATE],
-            Step::Network(Rates { duplicated: 1.., .. }) | Step::RepeatMessages(..) => &[REPEATED],
+            Step::Network(Rates { duplicated: 1.., .. })
+            | Step::RepeatMessages(..)
+            | Step::Rewind(_) => &[REPEATED],
             Step::Network(Rates { delayed: 1.., .. }) => &[LATE],
             Step::RepeatRequest(_) => &["repeated requests"],
             Step::Cut { .. } => &["one-way cuts"],
@@ -176,6 +185,7 @@ impl<N: Node> Run<N> {
             }
             Step::Network(rates) => world.set_rates(rates),
             Step::RepeatMessages(to, ref ages) => self.repeat_messages(to, ages)?,
+            Step::Rewind(to) => self.rewind(to)?,
             Step::Crash(id) if !world.setup.has_disk => world.unplug(id),
             Step::Crash(id) => world.crash(id),
             Step::Start(id) => world.start(id)?,
@@ -256,6 +266,26 @@ impl<N: Node> Run<N> {
         };
         self.world.note(format!("{what} n{to}"));
         numbers.into_iter().rev().try_for_each(|number| self.world.deliver(number))
+    }
+
+    fn rewind(&mut self, to: u64) -> Checked {
+        let world = &mut self.world;
+        if !world.is_reachable(to) {
+            return Ok(());
+        }
+        world.note(format!("old messages reach n{to}, the latest first"));
+
+        let messages = world.trace.messages.iter().enumerate();
+        let own = messages.filter(|(_, it)| it.to == to && !it.is_dropped);
+        let numbers: Vec<usize> = own.skip(NEVER_REWOUND).map(|(number, _)| number).collect();
+
+        let kept_order = std::mem::replace(&mut world.net.keeps_order, true);
+        numbers.into_iter().rev().try_for_each(|number| world.deliver(number))?;
+
+        // A node may leave its replies until its next tick.
+        world.run(2 * TICK, |_| false)?;
+        world.net.keeps_order = kept_order;
+        Ok(())
     }
 
     pub(super) fn partition(&mut self, mut side: Vec<u64>) {

@@ -4,7 +4,7 @@ use harness::internal::ReadFaults;
 use raft::{Body, Entry, Flow, Index, Message, Progress, StorageError};
 
 use super::named;
-use crate::common::build::heartbeat_reply;
+use crate::common::build::{append, heartbeat_reply};
 use crate::common::{Kind, id};
 use crate::group::{Group, is, is_vote, to};
 use crate::scene::say;
@@ -15,6 +15,7 @@ named![
     late_acknowledgements,
     going_back,
     late_rejections,
+    shortened_log,
     any_order,
     lost_appends,
     stale_follower,
@@ -180,6 +181,18 @@ fn late_rejections() {
         (group.node(1).progress(2).next, group.wire.len()) == (next, in_flight),
         "n1 goes back because n2 once lacked entry 2, although n2 has since acknowledged entry 4"
     );
+}
+
+/// The shipped `apply_term_rule` never rejects a stale append, but a student's may, as in Figure 2.
+fn shortened_log() {
+    let mut group = Group::with_logs(2, &[&[1, 2], &[1; 8], &[1, 2]], |_| {});
+    say("n1 had eight entries when it led term 1. It has lost most of them, and now wins term 3.");
+    group.win(1);
+    group.lose(to(2));
+
+    say("An append from term 1 reaches n2. A rejection of it must not raise nextIndex.");
+    group.forge(append(1, 2, 1, (1, 7), &[1], 0));
+    group.catch_up(1);
 }
 
 fn any_order() {

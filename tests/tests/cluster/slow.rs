@@ -4,8 +4,8 @@
 use harness::cluster::Cluster;
 use harness::filter::{Drop, Which};
 use harness::sim::{SimOptions, ms};
+use kv_db::Op;
 use kv_db::service::{StoreHealth, Trouble};
-use kv_db::{Op, OpResult};
 use raftstore::{RegionId, StoreId};
 
 use crate::effects::OnlyPackets;
@@ -53,35 +53,52 @@ fn a_leader_whose_disk_hangs_is_replaced() {
     }
 }
 
+/// Returns a cluster that store 1 leads, whose followers need another 300 ms to apply a write to `k`.
+fn with_late_followers(seed: u64, is_split: bool) -> Cluster {
+    let mut cluster = Cluster::sim(3, seed);
+    let region = if is_split { cluster.must_split("a").id } else { RegionId::FIRST };
+    cluster.must_transfer_leader(RegionId::FIRST, StoreId(1));
+    cluster.must_transfer_leader(region, StoreId(1));
+    cluster.run_for(ms(1000));
+
+    let until = cluster.now() + ms(600);
+    let world = cluster.sim_mut().expect("simulated").world_mut();
+    [2, 3].into_iter().for_each(|store| world.hang_machine(StoreId(store), until));
+    cluster.route(StoreId(1), Op::put("k", "v").into());
+    cluster.run_for(ms(300));
+    cluster
+}
+
+/// Reads on a follower, and returns whether that has taken long. The history checks the result.
+fn has_to_wait(cluster: &mut Cluster, read: Op) -> bool {
+    let began = cluster.now();
+    cluster.route_within(StoreId(2), read.into(), ms(1000)).unwrap();
+    cluster.now() - began > ms(50)
+}
+
+fn drop_relayed_requests(cluster: &mut Cluster) {
+    cluster.add_filter(OnlyPackets(Drop(Which::all().to(StoreId(1)))));
+}
+
 #[test]
 fn followers_that_apply_late_read_from_the_leader_until_they_catch_up() {
-    let (leader, followers) = (StoreId(1), [StoreId(2), StoreId(3)]);
     for seed in 0..4 {
-        let mut cluster = Cluster::sim(3, seed);
-        let region = if seed % 2 == 0 { RegionId::FIRST } else { cluster.must_split("a").id };
-        cluster.must_transfer_leader(RegionId::FIRST, leader);
-        cluster.must_transfer_leader(region, leader);
-        cluster.run_for(ms(1000));
-        let must_read = |cluster: &mut Cluster| {
-            for store in followers {
-                let answer = cluster.route_within(store, Op::get("k").into(), ms(50));
-                let value = OpResult::Value(Some("v".into()));
-                assert_eq!(answer.map(|it| it.results), Ok(vec![value]), "seed {seed}");
-            }
-        };
+        let mut cluster = with_late_followers(seed, seed % 2 == 1);
+        assert!(!has_to_wait(&mut cluster, Op::get("k")), "seed {seed}");
 
-        let until = cluster.now() + ms(500);
-        let world = cluster.sim_mut().expect("simulated").world_mut();
-        followers.into_iter().for_each(|store| world.hang_machine(store, until));
-        cluster.route(leader, Op::put("k", "v").into());
-        cluster.run_for(ms(300));
-        must_read(&mut cluster);
-
-        // Only Raft's messages reach the leader now, so it can't answer for them.
         cluster.run_for(ms(500));
-        cluster.add_filter(OnlyPackets(Drop(Which::all().to(leader))));
-        must_read(&mut cluster);
+        drop_relayed_requests(&mut cluster);
+        assert!(!has_to_wait(&mut cluster, Op::get("k")), "seed {seed}");
     }
+}
+
+#[test]
+fn a_late_follower_reads_ranges_itself_and_whatever_the_leader_does_not_answer() {
+    assert!(has_to_wait(&mut with_late_followers(1, false), Op::count()));
+
+    let mut cluster = with_late_followers(2, false);
+    drop_relayed_requests(&mut cluster);
+    assert!(has_to_wait(&mut cluster, Op::get("k")));
 }
 
 #[test]

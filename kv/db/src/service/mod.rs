@@ -194,7 +194,7 @@ impl KvService {
                 dead_after,
                 pins: Mutex::default(),
                 amended: RwLock::default(),
-                applies_late: RwLock::default(),
+                late: RwLock::default(),
                 deputy: 0.into(),
                 is_stopping: false.into(),
                 owed_replies: 0.into(),

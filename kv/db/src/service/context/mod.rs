@@ -69,8 +69,8 @@ pub(crate) struct Context {
     pub(crate) pins: Mutex<BTreeMap<RegionId, Duration>>,
     /// Lock this after the directory, and before the census.
     pub(crate) amended: RwLock<Option<Amended>>,
-    /// The regions in which this store has yet to apply entries that were committed a pass ago.
-    pub(crate) applies_late: RwLock<BTreeSet<RegionId>>,
+    /// See [`Context::applies_late`].
+    pub(crate) late: RwLock<BTreeSet<RegionId>>,
     /// See [`Context::deputy`], or 0.
     pub(crate) deputy: AtomicU64,
     /// A graceful stop has begun.
@@ -131,12 +131,16 @@ impl Context {
         let (me, region) = (self.store(), status.region.id);
         let keeps_up = || {
             let (now, census) = (self.now(), self.census().lock());
-            census.can_serve(me, now)
-                && !census.is_pending(me, region, now)
-                && !self.applies_late.read().contains(&region)
+            census.can_serve(me, now) && !census.is_pending(me, region, now)
         };
         let is_full_member = region == RegionId::FIRST || is_voter(status);
-        status.leader == Some(me) || (is_full_member && keeps_up())
+        status.leader == Some(me) || (is_full_member && keeps_up() && !self.applies_late(status))
+    }
+
+    /// Returns whether this store has yet to apply entries that were committed a pass ago.
+    #[inline]
+    pub(crate) fn applies_late(&self, status: &RegionStatus) -> bool {
+        status.applied < status.commit && self.late.read().contains(&status.region.id)
     }
 
     pub(crate) fn are_current(&self, regions: &[RegionId]) -> bool {

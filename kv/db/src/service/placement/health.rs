@@ -49,7 +49,6 @@ impl Placement {
     /// logs.
     pub(super) fn choose_deputy(&self, first: &Region) {
         let (context, now) = (&self.context, self.context.now());
-        let has_directory = context.shared.has_directory();
         let beats = self.beats.lock();
         let census = context.census().lock();
         let known = |store| {
@@ -85,12 +84,6 @@ impl Placement {
         let has_faster = own.is_slow && next.is_some_and(helps);
         let is_unfit = may_relay && (has_faster || !is_fit(context.store()));
         let only_lags = known(context.store()) == latest;
-
-        // Any follower may apply late, but a leader paces its own writes. With a directory, each
-        // read finds its region's leader instead.
-        let is_late = !has_directory && context.applies_late.read().contains(&first.id);
-        let leader = census.leader(first.id, now).filter(|it| *it != context.store());
-        let leader = leader.filter(|it| is_late && may_relay && is_fit(*it));
         drop((census, beats));
 
         // A relayed request also fails with the deputy, so one report of lag isn't reason enough.
@@ -98,8 +91,7 @@ impl Placement {
         let patience = if only_lags && !is_cut { context.timing.lag } else { Duration::ZERO };
         let since = &mut *self.unfit_since.lock();
         *since = is_unfit.then(|| since.unwrap_or(now));
-        let is_due = since.is_some_and(|since| since + patience <= now);
-        context.set_deputy(leader.or(next.filter(|_| is_due)));
+        context.set_deputy(next.filter(|_| since.is_some_and(|since| since + patience <= now)));
     }
 
     /// Hands these regions to other voters while this store is slow, its disk is full or hangs, or a

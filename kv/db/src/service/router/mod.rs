@@ -113,7 +113,10 @@ impl Router {
                 callback = context.explaining(region, callback);
             }
             if request.is_read_only() && context.reads != Reads::Log {
-                self.submit_read(&status, is_movable, request, callback);
+                match is_movable && context.applies_late(&status) {
+                    true => self.relay_read(status.clone(), request, callback),
+                    false => self.submit_read(&status, is_movable, request, callback),
+                }
                 continue;
             }
 

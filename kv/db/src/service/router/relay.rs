@@ -5,7 +5,8 @@
 //! store executes that as if it came from a client of its own. Scripts travel the same way.
 //! Without a request, the other store answers once its directory is up to date.
 //!
-//! A slow store doesn't relay if reaching a healthy store would take even longer.
+//! A slow store doesn't relay if reaching a healthy store would take even longer. A follower that only
+//! applies late relays nothing but short reads, to its leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use raftstore::codec::CodecError;
 use raftstore::forward::Call;
 use raftstore::internal::versions::DETOUR_VERSION;
+use raftstore::store::RegionStatus;
 use raftstore::{RegionId, StoreId};
 
 use super::Router;
@@ -40,6 +42,29 @@ impl Router {
         });
         self.send_relayed(store, &request, deadline, callback);
         None
+    }
+
+    /// Asks the leader of the only region once. If that fails, the read waits for this store after all.
+    pub(super) fn relay_read(
+        self: &Arc<Self>,
+        status: RegionStatus,
+        request: Request,
+        callback: KvCallback,
+    ) {
+        // A long read would hold up the leader's writes, and any range may be full of expired keys.
+        let may_go =
+            status.region.version >= DETOUR_VERSION && !request.is_long(|| u32::MAX.into());
+        let leader = status.leader.filter(|it| may_go && *it != self.context.store());
+        let Some((leader, Ok(body))) = leader.map(|it| (it, request.encode())) else {
+            return self.submit_read(&status, true, request, callback);
+        };
+
+        let router = Arc::clone(self);
+        let callback = KvCallback::new(move |answer: Answer| match answer {
+            Ok(response) => callback.answer(Ok(response)),
+            Err(_) => router.submit_read(&status, true, request, callback),
+        });
+        self.send_relayed(leader, &body, self.context.now(), callback);
     }
 
     pub(crate) fn send_relayed(

@@ -117,7 +117,7 @@ impl Upkeep {
         }
 
         self.work.lock().passes.commits = commits;
-        *self.context.applies_late.write() = late;
+        *self.context.late.write() = late;
     }
 
     fn end_pass(&self, first: RegionStatus, led: Vec<RegionStatus>) -> Pass {

@@ -72,7 +72,7 @@ fn with_late_followers(seed: u64, is_split: bool) -> Cluster {
 /// Reads on a follower, and returns whether that has taken long. The history checks the result.
 fn has_to_wait(cluster: &mut Cluster, read: Op) -> bool {
     let began = cluster.now();
-    cluster.route_within(StoreId(2), read.into(), ms(1000)).unwrap();
+    cluster.route_within(StoreId(2), read.into(), ms(1000)).expect("a result");
     cluster.now() - began > ms(50)
 }
 

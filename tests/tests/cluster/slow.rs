@@ -53,7 +53,7 @@ fn a_leader_whose_disk_hangs_is_replaced() {
     }
 }
 
-/// Returns a cluster that store 1 leads, whose followers need another 300 ms to apply a write to `k`.
+/// Returns a cluster that store 1 leads, whose followers need another 300 ms to apply writes to `k`.
 fn with_late_followers(seed: u64, is_split: bool) -> Cluster {
     let mut cluster = Cluster::sim(3, seed);
     let region = if is_split { cluster.must_split("a").id } else { RegionId::FIRST };
@@ -64,8 +64,12 @@ fn with_late_followers(seed: u64, is_split: bool) -> Cluster {
     let until = cluster.now() + ms(600);
     let world = cluster.sim_mut().expect("simulated").world_mut();
     [2, 3].into_iter().for_each(|store| world.hang_machine(StoreId(store), until));
-    cluster.route(StoreId(1), Op::put("k", "v").into());
+    // Fewer entries would be applied by the ready loop, so that the logs would lag too.
+    (0..200).for_each(|_| _ = cluster.route(StoreId(1), Op::put("k", "v").into()));
     cluster.run_for(ms(300));
+    cluster.with_service(StoreId(2), &mut |service| {
+        assert!(service.regions().iter().all(|it| it.pending.is_empty()), "seed {seed}");
+    });
     cluster
 }
 

@@ -521,8 +521,10 @@ impl LossRun<'_> {
     /// Uses the cluster as any other: with the usual clients, a backup and a new store.
     fn go_on(&mut self) -> Result<(), String> {
         let (store, backups) = (self.survivors()[0], regions::Backups::default());
+        self.run.cluster.request(Request::new(self.keys.iter().cloned().map(Op::delete).collect()));
+        // The emptied regions now merge one after another, which can outlast a script in any cluster.
+        self.run.converge()?;
         let ChaosRun { cluster, driver, lost, .. } = &mut *self.run;
-        cluster.request(Request::new(self.keys.iter().cloned().map(Op::delete).collect()));
 
         // Clients would try them.
         for store in lost.iter() {

@@ -53,6 +53,17 @@ fn a_leader_whose_disk_hangs_is_replaced() {
     }
 }
 
+/// Stops the followers' state machines for some milliseconds, and returns after half of those.
+fn write_while_followers_hang(cluster: &mut Cluster, millis: u64) {
+    let until = cluster.now() + ms(millis);
+    let world = cluster.sim_mut().expect("simulated").world_mut();
+    [2, 3].into_iter().for_each(|store| world.hang_machine(StoreId(store), until));
+
+    // Fewer entries would be applied by the ready loop, so that the logs would lag too.
+    (0..200).for_each(|_| _ = cluster.route(StoreId(1), Op::put("k", "v").into()));
+    cluster.run_for(ms(millis / 2));
+}
+
 /// Returns a cluster that store 1 leads, whose followers need another 300 ms to apply writes to `k`.
 fn with_late_followers(seed: u64, is_split: bool) -> Cluster {
     let mut cluster = Cluster::sim(3, seed);
@@ -61,12 +72,7 @@ fn with_late_followers(seed: u64, is_split: bool) -> Cluster {
     cluster.must_transfer_leader(region, StoreId(1));
     cluster.run_for(ms(1000));
 
-    let until = cluster.now() + ms(600);
-    let world = cluster.sim_mut().expect("simulated").world_mut();
-    [2, 3].into_iter().for_each(|store| world.hang_machine(StoreId(store), until));
-    // Fewer entries would be applied by the ready loop, so that the logs would lag too.
-    (0..200).for_each(|_| _ = cluster.route(StoreId(1), Op::put("k", "v").into()));
-    cluster.run_for(ms(300));
+    write_while_followers_hang(&mut cluster, 600);
     cluster.with_service(StoreId(2), &mut |service| {
         assert!(service.regions().iter().all(|it| it.pending.is_empty()), "seed {seed}");
     });
@@ -91,6 +97,7 @@ fn followers_that_apply_late_read_from_the_leader_until_they_catch_up() {
         assert!(!has_to_wait(&mut cluster, Op::get("k")), "seed {seed}");
 
         cluster.run_for(ms(500));
+        write_while_followers_hang(&mut cluster, 50);
         drop_relayed_requests(&mut cluster);
         assert!(!has_to_wait(&mut cluster, Op::get("k")), "seed {seed}");
     }
@@ -98,7 +105,9 @@ fn followers_that_apply_late_read_from_the_leader_until_they_catch_up() {
 
 #[test]
 fn a_late_follower_reads_ranges_itself_and_whatever_the_leader_does_not_answer() {
-    assert!(has_to_wait(&mut with_late_followers(1, false), Op::count()));
+    for is_split in [false, true] {
+        assert!(has_to_wait(&mut with_late_followers(1, is_split), Op::count()), "{is_split}");
+    }
 
     let mut cluster = with_late_followers(2, false);
     drop_relayed_requests(&mut cluster);

@@ -46,6 +46,7 @@ use self::outages::Amended;
 use self::reads::Reads;
 use self::timers::Timers;
 use self::timing::Timing;
+use crate::command::Request;
 use crate::command::answer::Answer;
 use crate::engine::{MemReader, RegionData};
 use crate::machine::KvMachine;
@@ -69,7 +70,7 @@ pub(crate) struct Context {
     pub(crate) pins: Mutex<BTreeMap<RegionId, Duration>>,
     /// Lock this after the directory, and before the census.
     pub(crate) amended: RwLock<Option<Amended>>,
-    /// See [`Context::applies_late`].
+    /// See [`Context::is_late_for`].
     pub(crate) late: RwLock<BTreeSet<RegionId>>,
     /// See [`Context::deputy`], or 0.
     pub(crate) deputy: AtomicU64,
@@ -126,25 +127,30 @@ impl Context {
         self.deputy.store(store.map_or(0, |store| store.0), Ordering::Relaxed);
     }
 
-    /// Returns whether the local replica of a region is likely to have the latest data.
-    pub(crate) fn is_current(&self, status: &RegionStatus) -> bool {
+    /// Returns whether the local replica of a region is likely to be recent enough for a read.
+    pub(crate) fn is_current(&self, status: &RegionStatus, read: &Request) -> bool {
         let (me, region) = (self.store(), status.region.id);
         let keeps_up = || {
             let (now, census) = (self.now(), self.census().lock());
             census.can_serve(me, now) && !census.is_pending(me, region, now)
         };
         let is_full_member = region == RegionId::FIRST || is_voter(status);
-        status.leader == Some(me) || (is_full_member && keeps_up() && !self.applies_late(status))
+        status.leader == Some(me)
+            || (is_full_member && keeps_up() && !self.is_late_for(status, read))
     }
 
-    /// Returns whether this store has yet to apply entries that were committed a pass ago.
+    /// Returns whether this store has yet to apply entries that were committed a pass ago, so that
+    /// the leader should answer a read.
     #[inline]
-    pub(crate) fn applies_late(&self, status: &RegionStatus) -> bool {
-        status.applied < status.commit && self.late.read().contains(&status.region.id)
+    pub(crate) fn is_late_for(&self, status: &RegionStatus, read: &Request) -> bool {
+        let is_late =
+            status.applied < status.commit && self.late.read().contains(&status.region.id);
+        // A long read would hold up the leader's writes, and any range may be full of expired keys.
+        is_late && !read.is_long(|| u32::MAX.into())
     }
 
-    pub(crate) fn are_current(&self, regions: &[RegionId]) -> bool {
-        regions.iter().all(|id| self.host.status(*id).is_some_and(|it| self.is_current(&it)))
+    pub(crate) fn are_current(&self, regions: &[RegionId], read: &Request) -> bool {
+        regions.iter().all(|id| self.host.status(*id).is_some_and(|it| self.is_current(&it, read)))
     }
 
     /// Looks at the local data of a region, which is empty if there is none. Writes wait meanwhile.

@@ -48,10 +48,10 @@ impl Leader {
         callback: KvCallback,
     ) {
         let accept = || {
-            let read = decode_read(body).map_err(invalid)?;
+            let (version, request) = decode_read(body).map_err(invalid)?;
             let status = self.context.status(region)?;
-            match self.context.is_current(&status) {
-                true => Answer::Ok(read),
+            match self.context.is_current(&status, &request) {
+                true => Answer::Ok((version, request)),
                 false => Err(Refusal::NotLeader { leader: status.leader }.into()),
             }
         };

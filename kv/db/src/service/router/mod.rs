@@ -113,7 +113,7 @@ impl Router {
                 callback = context.explaining(region, callback);
             }
             if request.is_read_only() && context.reads != Reads::Log {
-                match is_movable && context.applies_late(&status) {
+                match is_movable && context.is_late_for(&status, &request) {
                     true => self.relay_read(status.clone(), request, callback),
                     false => self.submit_read(&status, is_movable, request, callback),
                 }

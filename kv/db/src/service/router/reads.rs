@@ -38,8 +38,9 @@ impl Router {
         distinct.sort_unstable();
         distinct.dedup();
         // A request without keys has no shares, but must still wait for the first region.
-        let is_local = job.request.ops.is_empty() || self.context.are_current(&distinct);
-        if !is_local || job.request.is_long(|| 0) {
+        let is_local =
+            || job.request.ops.is_empty() || self.context.are_current(&distinct, &job.request);
+        if job.request.is_long(|| 0) || !is_local() {
             return self.read_shares(job);
         }
 
@@ -85,7 +86,7 @@ impl Router {
     ) {
         let request = Request::new(ops);
         let status = self.context.host.status(region);
-        if status.is_some_and(|status| self.context.is_current(&status)) {
+        if status.is_some_and(|status| self.context.is_current(&status, &request)) {
             return self.leader.read_here((region, version), request, false, callback);
         }
 

@@ -51,9 +51,7 @@ impl Router {
         request: Request,
         callback: KvCallback,
     ) {
-        // A long read would hold up the leader's writes, and any range may be full of expired keys.
-        let may_go =
-            status.region.version >= DETOUR_VERSION && !request.is_long(|| u32::MAX.into());
+        let may_go = status.region.version >= DETOUR_VERSION;
         let leader = status.leader.filter(|it| may_go && *it != self.context.store());
         let Some((leader, Ok(body))) = leader.map(|it| (it, request.encode())) else {
             return self.submit_read(&status, true, request, callback);

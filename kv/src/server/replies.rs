@@ -36,6 +36,8 @@ pub(crate) struct Names {
     pub(crate) client: Bytes,
     pub(crate) library: Bytes,
     pub(crate) library_version: Bytes,
+    /// The last `SELECT` was refused. Some clients go on as if it had worked.
+    pub(crate) wants_other_database: bool,
 }
 
 /// A watched key as it was at the time of the `WATCH`.

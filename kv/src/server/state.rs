@@ -47,8 +47,6 @@ pub(crate) struct ClientState {
     /// True if the client needs a password but none is set. When using TLS, we can't say so before
     /// the handshake, so we return the error in response to the first command.
     pub(crate) is_denied: bool,
-    /// The last `SELECT` was refused. Some clients go on as if it had worked.
-    pub(crate) wants_other_database: bool,
     /// Close the connection once all replies have been sent.
     pub(crate) closing: bool,
     /// The client has asked for a backup.
@@ -102,7 +100,6 @@ impl ClientState {
             watched: Vec::new(),
             is_authenticated: false,
             is_denied: false,
-            wants_other_database: false,
             closing: false,
             wants_backup: None,
         }
@@ -112,7 +109,7 @@ impl ClientState {
     pub(crate) fn reset(&mut self) {
         self.version = Version::V2;
         self.names.client = Bytes::new();
-        self.wants_other_database = false;
+        self.names.wants_other_database = false;
         self.transaction = None;
         self.watched.clear();
     }

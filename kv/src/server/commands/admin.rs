@@ -32,7 +32,7 @@ pub(super) fn echo(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 /// Also `READONLY` and `READWRITE`. There is one database to choose from, and one mode.
 pub(super) fn select(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     if let Some(selected) = args.get(1).map(|it| database(it)) {
-        ctx.session.wants_other_database = selected.is_err();
+        ctx.session.names.wants_other_database = selected.is_err();
         selected?;
     }
     ctx.ok();

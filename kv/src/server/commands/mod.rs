@@ -90,7 +90,7 @@ impl Context<'_> {
 
     #[inline]
     fn handle(&mut self, spec: &Spec, args: &[Bytes]) -> Result<(), Failure> {
-        if self.session.wants_other_database && spec.name == "flushdb" {
+        if self.session.names.wants_other_database && spec.name == "flushdb" {
             return Err(Failure::new(
                 "ERR FLUSHDB would empty database 0, because this connection's SELECT was refused: \
                  there is no other database. Send SELECT 0 first if you mean that one",

@@ -92,9 +92,9 @@ impl<S: State> Replica<S> {
 
     /// Replicates a command and returns its result, on any store. As long as the command
     /// certainly had no effect, this retries it for up to ten seconds. If the error is
-    /// [`ReplicaError::Unknown`] (e.g. because the leader was lost), it may or may not have
-    /// been executed, and after any other error, it was not. The `once` example shows how
-    /// to retry safely.
+    /// [`ReplicaError::Unknown`] (e.g. because the leader was lost, or this store still replays its
+    /// log), it may or may not have been executed, and after any other error, it was not. The
+    /// `once` example shows how to retry safely.
     pub fn propose(&self, command: impl AsRef<[u8]>) -> Result<S::Answer, ReplicaError> {
         block_on(self.service.start_command(Caller::Thread, command.as_ref()))
     }

@@ -247,7 +247,7 @@ fn the_state_that_a_founder_brings_is_saved_once() {
         |store: &Replica<Words>| store.read(|it| Vec::from_iter(it.words.clone()).join(" "));
 
     fails(with(1, "unsavable").open(1, founders(1)), "not now");
-    drop(with(1, "brought").open(1, founders(1)).expect("it opens"));
+    drop(with(1, "brought").resume().expect("it opens"));
     with(1, "other").open(1, founders(1)).expect("it opens").propose("later").expect("it leads");
 
     let one = site.store(1).resume().expect("it opens");
@@ -288,6 +288,33 @@ fn a_change_of_members_waits_for_the_stores_that_are_there() {
     until(|| two.change_stores(&StoreChange::Replicas(1)).is_ok());
     until(|| two.change_stores(&StoreChange::Leave(StoreId(1))).is_ok());
     assert_eq!(two.stores().len(), 1);
+}
+
+#[test]
+fn a_change_of_members_is_ok_at_the_deadline_and_on_the_store_that_leaves() {
+    let site = Site::new();
+    let ticket = site.open::<0>(1, 1).admit("two", None).expect("it leads");
+    let two = site.store::<0>(2).join(&ticket).expect("it joins");
+
+    // The learner answers heartbeats, but never catches up.
+    site.network.add_filter(Arc::new(|_, _, packet| {
+        if let Packet::Raft(messages) = packet {
+            messages.retain(|it| !matches!(it.message.body, Body::AppendEntriesReply(_)));
+        }
+        true
+    }));
+    let hasty = site.store::<0>(1).request_timeout(Duration::from_millis(300));
+    let one = hasty.resume().expect("it opens");
+    until(|| one.change_stores(&StoreChange::Replicas(2)).is_ok());
+    assert_eq!(one.stores()[1].role, "learner");
+    until(|| one.change_stores(&StoreChange::Replicas(1)).is_ok());
+    drop(one);
+
+    site.network.clear_filters();
+    let (one, began) = (site.store::<0>(1).resume().expect("it opens"), Instant::now());
+    assert_eq!(one.change_stores(&StoreChange::Leave(StoreId(1))), Ok(0));
+    assert!(began.elapsed().as_secs() < 60, "it has waited until the request timeout");
+    until(|| two.stores().len() == 1);
 }
 
 #[test]

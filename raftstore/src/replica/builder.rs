@@ -88,9 +88,10 @@ impl<S: State> ReplicaBuilder<S> {
     /// Starts with this state rather than with `S::default()`: one that has opened its own storage
     /// (see [`State::durable_index`]), or the data with which a cluster is founded.
     ///
-    /// A founder saves the state at its first start, which fails if the save does. At later starts,
-    /// the saved state replaces the given one, unless that has a durable index which is as recent.
-    /// Several founders must bring equal states.
+    /// A founder saves the state at its first start, which fails if the save does. A failed start
+    /// can leave a store without that state, so pass it to `resume` too, until a start has succeeded.
+    /// From then on, the saved state replaces the given one, unless that has a durable index which
+    /// is as recent. Several founders must bring equal states.
     pub fn state(mut self, state: S) -> Self {
         self.state = Some(state);
         self

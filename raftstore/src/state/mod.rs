@@ -117,7 +117,7 @@ pub trait State: Clone + Default + Send + Sync + 'static {
     /// the start, and only gets the commands after that. The storage must thus write a command
     /// and its index atomically. It may lose its latest writes in a crash.
     ///
-    /// A clean stop may ask again. It saves no state that returns more than 0.
+    /// A clean stop may ask again. Return the current index, since 0 may cause a needless save.
     fn durable_index(&self) -> u64 {
         0
     }

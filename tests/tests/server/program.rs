@@ -180,7 +180,11 @@ fn a_password_keeps_clients_and_backups_out() {
     let address = format!("127.0.0.1:{}", scene.ports.at(0));
     let (code, says) = run(&["backup", &address, &file]);
     assert!(code == 1 && says.contains("NOAUTH ") && says.contains("--password-file"), "{says}");
-    let (code, says) = run(&["backup", &address, &file, "--password-file", &password]);
+    let back_up = || {
+        let outcome = run(&["backup", &address, &file, "--password-file", &password]);
+        Some(outcome).filter(|(_, says)| !says.contains("TRYAGAIN "))
+    };
+    let (code, says) = wait_for("a leader", LONG, back_up).unwrap();
     assert_eq!(code, 0, "{says}");
 
     fs::write(&password, "\n").unwrap();

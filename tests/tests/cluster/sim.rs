@@ -78,6 +78,16 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
     }
 }
 
+/// In the first seed, three emptied regions merge after the repair. In the second, only a learner has
+/// the entry of a split, which the repair commits.
+#[test]
+#[ignore = "long"]
+fn a_repair_is_judged_with_the_merges_and_splits_that_follow_the_loss() {
+    for seed in [1_100_072_114_687, 1_101_072_258_299] {
+        chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+    }
+}
+
 /// In this seed, a leader commits alone after the second voter has already applied its own promotion.
 #[test]
 fn recover_warns_if_half_of_the_voters_are_missing_during_a_change() {

@@ -248,6 +248,17 @@ impl LossRun<'_> {
         })
     }
 
+    /// Returns whether a survivor's log lacks a split or a merge that another has applied. If nobody
+    /// had applied it at the loss, this only shows once the repair has committed the tails.
+    fn has_missed_a_range_change(&mut self) -> bool {
+        let statuses = self.statuses();
+        let is_behind = |it: &RegionStatus, other: &RegionStatus| {
+            let is_older = it.region.epoch.version < other.region.epoch.version;
+            it.region.id == other.region.id && is_older && (1..other.applied).contains(&it.last)
+        };
+        statuses.iter().any(|(_, it)| statuses.iter().any(|(_, other)| is_behind(it, other)))
+    }
+
     /// Returns what `recover` saves of the survivors' replicas. It also finds dropped replicas in old
     /// checkpoints, but those vanish with or without a repair.
     fn saved_from_survivors(&mut self) -> Result<BTreeMap<Bytes, Vec<usize>>, String> {
@@ -564,7 +575,8 @@ impl LossRun<'_> {
 
         // What is left of a merge into a region without a replica is outdated too.
         let has = |fate| findings.regions.iter().any(|it| it.1 == fate);
-        if has(Fate::Outdated) && !has(Fate::NoReplica) && !self.has_lag {
+        let has_lag = self.has_lag || self.has_missed_a_range_change();
+        if has(Fate::Outdated) && !has(Fate::NoReplica) && !has_lag {
             return Err(format!("a region is outdated although no survivor lags: {findings:?}"));
         }
 

@@ -171,6 +171,14 @@ fn the_reports_get_time_to_notice_a_late_snapshot() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In this seed, a request for a vote is still in flight when its sender stops, and its receiver starts
+/// from an old copy.
+#[test]
+fn an_old_copy_hears_nothing_without_a_handshake() {
+    let seed = 548_716_275;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
     let mut missing = kinds.to_vec();
     for seed in seeds.take(100) {

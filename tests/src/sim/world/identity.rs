@@ -88,12 +88,20 @@ impl<S: Subject> SimWorld<S> {
     }
 
     /// True if a store accepts a message from this sender. If the sender has stopped in the
-    /// meantime, it only has to be known.
+    /// meantime, it only has to be known, unless the store may have lost data.
     pub(super) fn hears(&mut self, id: StoreId, from: Sender) -> Result<bool, SimFailure> {
         let runs = self.process(from.id).is_some_and(|process| process.claim.start() == from.start);
         if runs && !self.has_met(id, from.id)? {
             return Ok(false);
         }
+
+        // Only a handshake reveals lost data, and a real connection always begins with one.
+        let host = &self.hosts[at(id)];
+        let met = self.process(id).and_then(|process| process.met.get(&from.id));
+        if (host.own.is_some() || host.rotten.is_some()) && met != Some(&from.start) {
+            return Ok(false);
+        }
+
         let claim = self.process(id).map(|process| &process.claim);
         let hears = claim.is_some_and(|claim| claim.heard(from.id, from.start, from.durable));
         if !hears && runs {

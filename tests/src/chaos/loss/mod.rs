@@ -248,8 +248,8 @@ impl LossRun<'_> {
         })
     }
 
-    /// Returns whether a survivor's log lacks a split or a merge that another has applied. If nobody
-    /// had applied it at the loss, this only shows once the repair has committed the tails.
+    /// Returns whether a survivor has both a shorter log and an older range than another. If no store
+    /// had applied the split or merge at the loss, this only shows once the repair has committed the tails.
     fn has_missed_a_range_change(&mut self) -> bool {
         let statuses = self.statuses();
         let is_behind = |it: &RegionStatus, other: &RegionStatus| {
@@ -575,9 +575,13 @@ impl LossRun<'_> {
 
         // What is left of a merge into a region without a replica is outdated too.
         let has = |fate| findings.regions.iter().any(|it| it.1 == fate);
-        let has_lag = self.has_lag || self.has_missed_a_range_change();
-        if has(Fate::Outdated) && !has(Fate::NoReplica) && !has_lag {
-            return Err(format!("a region is outdated although no survivor lags: {findings:?}"));
+        if has(Fate::Outdated) && !has(Fate::NoReplica) && !self.has_lag {
+            if !self.has_missed_a_range_change() {
+                return Err(format!(
+                    "a region is outdated although no survivor lags: {findings:?}"
+                ));
+            }
+            self.count("lag that only the repair reveals", 1);
         }
 
         self.count("loss with a refusal", 1);

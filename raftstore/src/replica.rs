@@ -149,7 +149,7 @@ impl<S: State> Replica<S> {
     /// | change | `Ok` means |
     /// |---|---|
     /// | `Lead` | The target leads. If it doesn't within the request timeout, the error is [`ReplicaError::Unknown`], since it may still take over. |
-    /// | `Replicas`, `Leave` | The change is complete, unless a store that it needs isn't connected, the request timeout has passed, or this store has ended. The cluster then completes it later. |
+    /// | `Replicas`, `Leave` | The change is complete, unless a store that it needs isn't connected, the request timeout has passed, or this store has ended. The cluster then completes it later, unless another change undoes it. |
     /// | `Join`, `Keep` | The change is recorded. A new store catches up later, and only then gets a vote. |
     ///
     /// To wait for the rest, [`watch`](Replica::watch) the voters and learners. With a transport

@@ -15,7 +15,7 @@ use raftstore::disk::{DirDisk, WriteRoute, open_dir};
 use raftstore::state::{StateMachine, StateOptions};
 use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
-use raftstore::{Replica, ReplicaBuilder, ReplicaError, State, StoreChange, StoreId};
+use raftstore::{RegionId, Replica, ReplicaBuilder, ReplicaError, State, StoreChange, StoreId};
 use tempfile::TempDir;
 
 /// A set, so that repeating a command does no harm.
@@ -315,6 +315,27 @@ fn a_change_of_members_is_ok_at_the_deadline_and_on_the_store_that_leaves() {
     assert_eq!(one.change_stores(&StoreChange::Leave(StoreId(1))), Ok(0));
     assert!(began.elapsed().as_secs() < 60, "it has waited until the request timeout");
     until(|| two.stores().len() == 1);
+}
+
+#[test]
+fn a_stop_ends_the_wait_for_members() {
+    let site = Site::new();
+    let one = site.open::<0>(1, 1);
+    let tickets = ["two", "three"].map(|address| one.admit(address, None).expect("it leads"));
+    let two = site.store::<0>(2).join(&tickets[0]).expect("it joins");
+    let is_recorded =
+        || two.node().status(RegionId::FIRST).is_some_and(|it| it.region.replicas == 3);
+
+    // A follower can't tell that store 3 is absent, so it goes on waiting.
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            until(|| two.change_stores(&StoreChange::Replicas(3)).is_ok() || is_recorded())
+        });
+        until(is_recorded);
+        two.stop().expect("it stops");
+    });
+    assert!(began.elapsed().as_secs() < 60, "it has waited until the request timeout");
 }
 
 #[test]

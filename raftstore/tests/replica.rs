@@ -330,7 +330,7 @@ fn a_stop_ends_the_wait_for_members() {
     let began = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            until(|| two.change_stores(&StoreChange::Replicas(3)).is_ok() || is_recorded())
+            until(|| two.change_stores(&StoreChange::Replicas(3)).is_ok() || is_recorded());
         });
         until(is_recorded);
         two.stop().expect("it stops");

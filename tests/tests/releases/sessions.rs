@@ -1,8 +1,8 @@
-//! Three stores at cluster version 12, as the programs of releases e217fef, 3042fba and 7845498
-//! each left them after `kill -9`.
+//! Three stores at cluster version 12, as the programs of releases e217fef, 3042fba, 7845498 and
+//! 5b0f033 each left them after `kill -9`.
 //!
 //! ```text
-//! CTL SPLIT m, MSET a 1 z 2, SESSION, ONCE 7 1 INCR z
+//! CTL SPLIT m, MSET a 1 z 2, SESSION, ONCE id 1 INCR z
 //! ```
 //!
 //! The directories are trimmed like those of [`crate::regions`].
@@ -13,13 +13,16 @@ use crate::stores::{STORES, ask, start_cluster, unpack};
 
 #[test]
 fn a_cluster_of_version_12_keeps_its_data_and_its_session() {
-    for (release, cluster) in
-        [("e217fef", 16_668_602_738_811_220_814), ("3042fba", 0), ("7845498", 0)]
-    {
+    for (release, cluster, session) in [
+        ("e217fef", 16_668_602_738_811_220_814, 7),
+        ("3042fba", 0, 7),
+        ("7845498", 0, 7),
+        ("5b0f033", 0, 9),
+    ] {
         let dir = unpack(release);
         let running = start_cluster(dir.path(), ClusterId(cluster), &STORES);
         for store in &running {
-            assert_eq!(ask(store, "ONCE 7 1 INCR z"), "3", "{release}");
+            assert_eq!(ask(store, &format!("ONCE {session} 1 INCR z")), "3", "{release}");
             assert_eq!([ask(store, "GET a"), ask(store, "GET z")], ["1", "3"], "{release}");
         }
         running.iter().for_each(|store| store.stop().unwrap());

@@ -2,7 +2,7 @@
 //!
 //! Stores that share a region which may go quiet send each other a *beat* at each heartbeat,
 //! with the sender's incarnation (see [`signal`]). A store is *live* until no beat has arrived for
-//! an election timeout.
+//! an election timeout, or until the transport reports that it is gone.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,8 @@ pub(crate) struct Liveness {
     me: StoreId,
     incarnation: u64,
     silent_ticks: u64,
+    /// If the network cuts off several stores, all of them fail within this many ticks.
+    together_ticks: u32,
     /// The stores that the local replicas name, including this one.
     stores: BTreeMap<StoreId, KnownStore>,
 }
@@ -27,6 +29,8 @@ struct KnownStore {
     beating: usize,
     /// `None` unless the store is live.
     last_beat: Option<Beat>,
+    /// Counts down from `together_ticks` after it has failed.
+    failed_ticks: u32,
     is_full: bool,
 }
 
@@ -42,6 +46,7 @@ impl Liveness {
             me: config.store,
             incarnation: config.incarnation,
             silent_ticks: config.election_ticks.into(),
+            together_ticks: config.heartbeat_ticks + 1,
             stores: BTreeMap::new(),
         }
     }
@@ -74,6 +79,18 @@ impl Liveness {
         store == self.me || self.stores.get(&store).is_some_and(|known| known.last_beat.is_some())
     }
 
+    /// Returns whether a store has fallen silent or has gone in the last few ticks.
+    pub(crate) fn has_just_failed(&self, store: StoreId) -> bool {
+        self.stores.get(&store).is_some_and(|known| known.failed_ticks > 0)
+    }
+
+    /// Takes a store for dead until its next beat.
+    pub(super) fn fail(&mut self, store: StoreId) {
+        if let Some(known) = self.stores.get_mut(&store) {
+            (known.last_beat, known.failed_ticks) = (None, self.together_ticks);
+        }
+    }
+
     /// Records a beat. Returns whether its sender has returned or restarted.
     pub(super) fn hear(&mut self, now: u64, from: StoreId, incarnation: u64) -> bool {
         let Some(known) = self.stores.get_mut(&from) else { return false };
@@ -88,6 +105,8 @@ impl Liveness {
         let mut changed = Vec::new();
         for (&store, known) in &mut self.stores {
             let expired = known.last_beat.take_if(|beat| now >= beat.at + self.silent_ticks);
+            known.failed_ticks =
+                expired.map_or(known.failed_ticks.saturating_sub(1), |_| self.together_ticks);
             let was_full = std::mem::replace(&mut known.is_full, space.is_full_on(store));
             if expired.is_some() || was_full != known.is_full {
                 changed.push(store);

@@ -14,7 +14,8 @@
 //! **Reconnecting.** We send keepalives even on idle connections, and replace the connection if the
 //! peer doesn't respond to them ([`TcpConfig::silence_max`]). In addition, the operating system
 //! looks for dead connections ([`break_when_dead`]). Since timeouts and retry delays are short, it
-//! takes about a second to recover from a network outage.
+//! takes about a second to recover from a network outage. A store that has closed its connections
+//! and accepts no new one is reported as [gone](Receiver::gone).
 //!
 //! Snapshots have their own connections. See `stream`.
 

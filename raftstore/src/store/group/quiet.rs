@@ -23,6 +23,7 @@
 use raft::{Body, Index, Message, NodeId, Progress, ReadMode, RoleKind, Term};
 
 use super::Group;
+use super::succession::Succession;
 use crate::internal::versions::QUIET_VERSION;
 use crate::machine::Machine;
 use crate::region::{Health, Region, RegionId, next_step};
@@ -165,6 +166,7 @@ impl<M: Machine> Group<M> {
         let follows = raw.role() == RoleKind::Follower && raw.leader() == Some(leader);
         if follows && raw.term() == term && raw.last().index == last && self.is_idle() {
             self.rest.phase = Phase::Quiet;
+            self.succession = Succession::Liveness;
         }
     }
 

@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     /// Region 2 is quiet everywhere, and S1 leads it.
-    fn quiet(set: impl Fn(&mut StoreConfig)) -> Cluster {
+    pub(super) fn quiet(set: impl Fn(&mut StoreConfig)) -> Cluster {
         let mut cluster = Cluster::of_regions(&[region(R2)], set);
         cluster.calm_down(&STORES);
         cluster
@@ -233,19 +233,22 @@ fn a_restarted_follower_hears_from_its_leader_before_it_campaigns() {
 }
 
 #[test]
-fn followers_that_miss_the_beats_wake_their_leader_and_keep_it() {
-    let mut cluster = Cluster::quiet(|_| {});
-    cluster.cut.insert(S1);
-    while cluster.quiet_stores().len() > 1 {
-        cluster.beat(S2, S1);
-        cluster.beat(S3, S1);
-        cluster.tick(1);
+fn a_follower_that_misses_the_beats_wakes_its_leader_and_keeps_it() {
+    for (follower, other) in [(S2, S3), (S3, S2)] {
+        let mut cluster = Cluster::quiet(|_| {});
+        cluster.cut.insert(follower);
+        while cluster[follower].store.is_quiet(R2) {
+            cluster.beat(follower, S1);
+            cluster.beat(follower, other);
+            cluster.beat(other, follower);
+            cluster.tick(1);
+        }
+        cluster.cut.clear();
+        cluster.tick(2);
+        assert_eq!(cluster.quiet_stores(), []);
+        cluster.calm_down(&STORES);
+        assert_eq!(cluster.status(S1).term, 1);
     }
-    cluster.cut.clear();
-    cluster.tick(1);
-    assert_eq!(cluster.quiet_stores(), []);
-    cluster.calm_down(&STORES);
-    assert_eq!(cluster.status(S1).term, 1);
 }
 
 #[test]
@@ -267,7 +270,7 @@ fn a_store_whose_disk_hangs_stops_its_beats() {
     cluster.propose(S1, "in the first region");
     cluster.tick(3 * ELECTION);
     assert!(!cluster[S2].store.liveness.is_live(S1));
-    assert_eq!(cluster.quiet_stores(), []);
+    assert_eq!(cluster.status(S3).leader, Some(S2));
     cluster.finish();
 }
 

@@ -576,6 +576,14 @@ impl Claim {
         self.record.lock().next_version()
     }
 
+    /// See `Host::cluster_version`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_version(&self) -> u32 {
+        let record = self.record.lock();
+        record.version().max(record.heard_version)
+    }
+
     /// See `Host::version_max`.
     pub(crate) fn version_max(&self) -> u32 {
         let record = self.record.lock();

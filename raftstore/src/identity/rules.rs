@@ -221,6 +221,8 @@ pub struct StoreFile {
     pub(super) settings: Settings,
     /// The latest version that each store supports.
     pub(super) versions: BTreeMap<StoreId, u32>,
+    /// The latest version that another store has said the cluster is using.
+    pub(super) heard_version: u32,
 }
 
 impl Standing {
@@ -269,6 +271,7 @@ impl StoreFile {
             region: None,
             settings: Settings::default(),
             versions: BTreeMap::new(),
+            heard_version: 0,
         }
     }
 
@@ -558,6 +561,7 @@ impl StoreFile {
             self.peers.insert(peer, newest);
         }
         self.versions.insert(peer, hello.settings.newest);
+        self.heard_version = self.heard_version.max(hello.oldest);
         self.raise_format(hello.oldest);
         self.bound.insert(peer);
         let others = self.standing.founders.len().saturating_sub(1);

@@ -211,10 +211,11 @@ impl Judged {
     /// Checks that all stores can decode a body.
     fn check_version(&self, body: &Bytes) {
         let (needed, mut known) = (version_needed(body), self.services.version.lock());
-        // A store may learn of the version from a bulletin of another that has applied it.
+        // A store may learn of the version from a bulletin or a handshake of another that has applied it.
         if *known < VERSION {
-            let first = read_locked(&self.data, |state| state.region(RegionId::FIRST));
-            *known = first.map_or(0, |first| first.region.version).max(*known);
+            let first = |data| read_locked(data, |state| state.region(RegionId::FIRST));
+            let data = self.services.data.lock();
+            *known = data.values().filter_map(first).fold(*known, |v, it| v.max(it.region.version));
         }
         if needed > *known {
             let what = format!("uses version {needed} among stores of version {known}: {body:?}");
@@ -280,6 +281,10 @@ impl Host<KvMachine> for Judged {
 
     fn next_version(&self) -> Option<u32> {
         self.host.next_version()
+    }
+
+    fn cluster_version(&self) -> u32 {
+        self.host.cluster_version()
     }
 
     fn disk_status(&self) -> DiskStatus {

@@ -13,6 +13,7 @@
 use raftstore::{RegionId, Unknown};
 
 use super::apply::{Action, Applying, KvRegion};
+use super::shared::Shared;
 use crate::command::step::{Repaired, Step};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Facts};
@@ -26,9 +27,15 @@ const IDS_SKIPPED: u64 = 100_000;
 
 /// Tells all waiting clients that their outcome is unknown, if this is the entry of a repair. Their
 /// proposals look stale, but the lost stores may have committed them, with effects in other regions.
-pub(super) fn abandon_proposals_if_repair(region: &mut KvRegion, action: &Action<'_>) {
+/// The same goes for the requests that this store has forwarded.
+pub(super) fn abandon_proposals_if_repair(
+    region: &mut KvRegion,
+    action: &Action<'_>,
+    shared: &Shared,
+) {
     if matches!(action, Action::Step(step) if matches!(**step, Step::Repaired(_))) {
         region.proposals.drain().for_each(|it| it.answer(Err(Unknown::LeaderLost.into())));
+        shared.tell(|listener| listener.on_skip(region.region.id));
     }
 }
 

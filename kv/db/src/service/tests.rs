@@ -2,6 +2,7 @@
 //! `raftstore::forward`.
 
 mod fences;
+mod marks;
 mod memory;
 mod regions;
 mod room;
@@ -157,7 +158,14 @@ impl Scene {
     }
 
     fn with(leader: Option<StoreId>, change: impl FnOnce(&mut ServiceOptions)) -> Scene {
-        let mut machine = KvMachine::in_memory();
+        Scene::on(KvMachine::in_memory(), leader, change)
+    }
+
+    fn on(
+        mut machine: KvMachine,
+        leader: Option<StoreId>,
+        change: impl FnOnce(&mut ServiceOptions),
+    ) -> Scene {
         machine.create(region(RegionId::FIRST));
         let mut options = ServiceOptions::new(&mut machine, 7);
         change(&mut options);

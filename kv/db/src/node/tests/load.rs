@@ -96,6 +96,9 @@ fn a_few_expired_keys_only_hurry_a_sweep_if_memory_is_short() {
     impl Listener for Sweeps {
         fn on_unlock(&self, _: RegionId) {}
         fn on_change(&self, _: &[RegionId]) {}
+        fn on_forwarded(&self, _: u64, _: crate::Response) {}
+        fn on_term(&self, _: RegionId, _: raft::Term) {}
+        fn on_skip(&self, _: RegionId) {}
         fn on_writes(&self, _: RegionId) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }

@@ -6,7 +6,7 @@
 //! the leader of the first region hands over too.
 //!
 //! A request to a leader that is silent, or whose disk keeps hanging, ends once another store
-//! leads: a read is retried, and a write gets `UNKNOWN`.
+//! leads: a read is retried, and a write gets `UNKNOWN` unless the log can tell its outcome.
 
 use std::time::Duration;
 

@@ -178,6 +178,8 @@ impl ChaosRun {
             driver.add_plain(PipelineClient::new(number, Rc::clone(&highest), rng.u64(..)));
         }
         let chaos = Chaos::new(plan.faults.clone(), cuts, rng.u64(..));
+        // A session would hide a write that a store has forwarded twice.
+        driver.add_plain(ListClient::new(Rc::clone(&lists), keys, 25, rng.u64(..)));
         let lost = plan.dead.iter().copied().collect();
         ChaosRun {
             upgrade: Upgrade::draw(&plan),

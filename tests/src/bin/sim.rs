@@ -318,7 +318,8 @@ fn kind_with(seed: u64, cuts: &Cuts) -> Option<String> {
 }
 
 /// All kinds of faults, each of which must occur.
-const KINDS: [&str; 41] = [
+const KINDS: [&str; 42] = [
+    "running store reported gone",
     "bit flipped at rest",
     "bit flipped while running",
     "campaign",

@@ -96,6 +96,8 @@ pub(super) struct Chaos {
     varieties: fastrand::Rng,
     /// For bits that flip in running stores.
     flips: fastrand::Rng,
+    /// For wrong reports that a store is gone.
+    reports: fastrand::Rng,
     is_rough: bool,
     is_slow: bool,
     pub(super) injected: Injected,
@@ -116,6 +118,7 @@ impl Chaos {
         Chaos {
             faults,
             flips: fastrand::Rng::with_seed(seed.rotate_left(8)),
+            reports: fastrand::Rng::with_seed(seed.rotate_left(16)),
             rng: fastrand::Rng::with_seed(seed),
             varieties: fastrand::Rng::with_seed(!seed),
             is_rough: false,
@@ -159,6 +162,7 @@ impl Chaos {
         self.go_on_joining(sim);
         self.strain(sim);
         self.flip_bit(sim);
+        self.report_wrongly(sim);
         self.change_regions(sim);
         if let Some((store, left)) = self.flapping.take() {
             return self.bounce(sim, store, left);
@@ -237,6 +241,23 @@ impl Chaos {
         {
             self.count("bit flipped while running", sim.now());
         }
+    }
+
+    /// Sometimes tells some stores that a running one is gone, as a firewall would. Most of these
+    /// reports are about a leader.
+    fn report_wrongly(&mut self, sim: &mut SimCluster) {
+        let (mut rng, stores) = (self.reports.fork(), sim.stores());
+        let leader = sim.world().leader(RegionId::FIRST).filter(|_| rng.u8(..4) > 0);
+        let Some(store) = leader.or(rng.choice(&stores).copied()) else { return };
+        if rng.u8(..8) > 0 || !sim.is_running(store) || !self.keeps_next() {
+            return;
+        }
+
+        let told: Vec<_> =
+            stores.into_iter().filter(|it| *it != store && rng.u8(..4) > 0).collect();
+        sim.world_mut().note_fault(format!("{told:?} are told that {store:?} is gone"));
+        told.into_iter().for_each(|other| sim.world_mut().report_gone(store, other));
+        self.count("running store reported gone", sim.now());
     }
 
     pub(super) fn change_regions(&mut self, sim: &mut SimCluster) {

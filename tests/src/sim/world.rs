@@ -54,6 +54,8 @@ enum DueEvent {
     Task,
     Hashed(RegionId, Option<u64>),
     HasRead(LogRead),
+    /// The transport reports that this store's process has ended.
+    Gone(StoreId),
     Receive {
         from: Sender,
         bytes: Bytes,
@@ -103,6 +105,7 @@ pub struct SimWorld<S: Subject> {
     trace: Trace,
     oracles: Oracles,
     heeds_oracles: bool,
+    reports_crashes: bool,
     promises: u64,
     /// A leader has proposed a configuration with a single voter.
     has_shrunk_to_one: bool,
@@ -181,6 +184,7 @@ impl<S: Subject> SimWorld<S> {
             trace: Trace::new(options_trace),
             oracles: Oracles::default(),
             heeds_oracles: true,
+            reports_crashes: true,
             promises: 0,
             has_shrunk_to_one: false,
             streams: 0,
@@ -225,6 +229,11 @@ impl<S: Subject> SimWorld<S> {
     /// Lets the run go on when an invariant of Raft is violated, so that the lab can show what follows.
     pub(crate) fn dismiss_oracles(&mut self) {
         self.heeds_oracles = false;
+    }
+
+    /// Leaves the elections after a crash to Raft's timers, which is what the lab's scripts show.
+    pub(crate) fn hide_crashes(&mut self) {
+        self.reports_crashes = false;
     }
 
     /// The command with this hash was acknowledged to a client.
@@ -351,6 +360,7 @@ impl<S: Subject> SimWorld<S> {
             | DueEvent::Written(_)
             | DueEvent::Hashed(..)
             | DueEvent::Task
+            | DueEvent::Gone(_)
             | DueEvent::HasRead(_) => false,
         };
         let incarnation = (!is_message).then(|| self.hosts[self::at(store)].incarnation);
@@ -450,6 +460,7 @@ impl<S: Subject> SimWorld<S> {
         self.start(id).map(drop)
     }
 
+    /// Ends a store. The others notice a killed process, whose connections close, but no power loss.
     pub fn crash(&mut self, id: StoreId, how: Crash) {
         let what = match how {
             Crash::Process => "killed",
@@ -488,6 +499,19 @@ impl<S: Subject> SimWorld<S> {
             self.stop_service(id);
             self.record_end(id, what);
             self.trace.note(self.now, Some(id), Happening::Stopped { how: what });
+            if how == Crash::Process && self.reports_crashes {
+                self.stores().into_iter().for_each(|other| self.report_gone(id, other));
+            }
+        }
+    }
+
+    /// Tells `other` that a store is gone, after its last message, whether or not that is true.
+    pub(crate) fn report_gone(&mut self, id: StoreId, other: StoreId) {
+        if other != id
+            && self.is_running(other)
+            && let Some(arrival) = self.net.send_unfiltered(self.now, id, other)
+        {
+            self.schedule(arrival, other, DueEvent::Gone(id));
         }
     }
 

@@ -6,6 +6,7 @@ mod batches;
 mod checks;
 mod damage;
 mod effects;
+mod failover;
 mod failures;
 mod half_broken;
 mod handover;

@@ -30,7 +30,7 @@ fn seeds() {
     assert!(operations > 5_000, "only {operations} operations");
     assert!(stops >= 5, "only {stops} graceful stops");
     assert!(late_stops > 0, "no fault has stopped a store after the network was repaired");
-    assert_eq!(kinds.len(), 27, "kinds of faults that were there: {kinds:?}");
+    assert_eq!(kinds.len(), 28, "kinds of faults that were there: {kinds:?}");
     for (kind, count) in kinds {
         assert!(count >= 20, "{kind}: only {count} times");
     }

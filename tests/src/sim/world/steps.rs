@@ -38,6 +38,7 @@ impl<S: Subject> SimWorld<S> {
             DueEvent::Task => self.task(id),
             DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, hash)),
             DueEvent::HasRead(read) => self.tell(id, Input::HasRead(read)),
+            DueEvent::Gone(other) => self.tell(id, Input::Gone(other)),
             DueEvent::Receive { from, bytes, recorded } => {
                 self.receive(id, from, bytes, recorded.map_or(Trigger::Command, Trigger::Message))
             }

@@ -12,8 +12,10 @@
 //!
 //! `--redis PROGRAM` adds a master of Redis with two replicas, and the same client as raftkv. All
 //! three sync each write, but the master doesn't wait for the others. `--no-etcd` leaves out etcd.
-//! `--baseline PROGRAM` adds another build of raftkv, and `--rate` selects an open loop.
+//! `--baseline PROGRAM` adds another build of raftkv, and `--rate` selects an open loop. `--outages`
+//! makes the leader fail during that loop.
 
+mod outage;
 mod steady;
 
 use std::cell::RefCell;
@@ -286,11 +288,14 @@ enum Client {
 
 impl Client {
     async fn set(&mut self, keys: &[String], value: &Bytes) {
-        let done = match self {
+        self.try_set(keys, value).await.unwrap_or_else(|e| panic!("SET failed: {e}"));
+    }
+
+    async fn try_set(&mut self, keys: &[String], value: &Bytes) -> Asked<()> {
+        match self {
             Client::Redis(redis) => redis.set(keys, value).await,
             Client::Etcd(etcd) => etcd.set(keys, value).await,
-        };
-        done.unwrap_or_else(|e| panic!("SET failed: {e}"));
+        }
     }
 
     async fn get(&mut self, key: &str, len: usize) {
@@ -416,6 +421,14 @@ pub fn run(opts: &Opts) {
         }
 
         let program = opts.text(program, program);
+        if opts.has("outages") {
+            // The route of the log doesn't matter here, and a replica of Redis takes no writes.
+            if extra.is_empty() && system != System::Redis {
+                cells.extend(outage::cells(opts, &runtime, (system, name), &program));
+            }
+            continue;
+        }
+
         let loads = loads(opts, system, keys);
         for (payload, &(count, requests, rate)) in opts
             .list("payload", &[256])

@@ -220,9 +220,12 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
         others.push((BASELINE, baseline, "--baseline names another build of raftkv"));
     }
     let has_rate = !options.rate.is_empty();
-    if (others.is_empty() && !has_rate) || options.against.is_some_and(|it| it != OtherRaft::Etcd) {
-        return Err("use --against etcd, --redis redis-server or both; with --rate, this also \
-                    measures raftkv alone"
+    let needs_others = !has_rate && !options.outages;
+    if (others.is_empty() && needs_others)
+        || options.against.is_some_and(|it| it != OtherRaft::Etcd)
+    {
+        return Err("use --against etcd, --redis redis-server or both; with --rate or --outages, \
+                    this also measures raftkv alone"
             .to_owned());
     }
     check_output("--chart", options.chart.as_deref())?;
@@ -235,7 +238,8 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
     let client = peers_program("etcd", options)?;
     let server = options.program.clone().map_or_else(build_server, Ok)?;
     let mut command = Command::new(client);
-    command.arg("servers").arg("--raftkv").arg(server).arg("--each-round");
+    command.arg("servers").arg("--raftkv").arg(server);
+    command.args((!options.outages).then_some("--each-round"));
     let rounds = options.rounds(if has_rate { 1 } else { ROUNDS });
     command.args(["--rounds", &rounds.to_string()]).args(arguments());
     command.args(options.baseline.iter().flat_map(|it| ["--baseline".as_ref(), it.as_os_str()]));
@@ -249,6 +253,9 @@ pub fn servers(options: &FigureOptions) -> Result<String, String> {
     let printed = String::from_utf8_lossy(&output.stdout);
     if has_rate {
         return report_seconds(&printed, options);
+    }
+    if options.outages {
+        return Ok(printed.trim_end().to_owned());
     }
 
     let mut results = Results::default();

@@ -37,7 +37,7 @@ pub enum What {
     Idle(FigureOptions),
     /// Bytes per idle node.
     Memory(FigureOptions),
-    /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM` or `--rate`
+    /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM`, `--rate` or `--outages`
     ///
     /// The clients talk to the leader, and a repetition starts again if the leader has changed. Redis
     /// gets the same client and the same pipelines (--batch) as raftkv. Each repetition starts new clusters.
@@ -154,6 +154,9 @@ pub struct FigureOptions {
     /// `--against`: use this build of benches/peers, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     pub(crate) peers: Option<PathBuf>,
+    /// `servers`: kill, freeze and stop the leader, while its followers get 200 writes per second
+    #[arg(long, conflicts_with_all = ["rate", "redis", "chart", "clients", "batch"])]
+    pub(crate) outages: bool,
     /// `servers`: path of the program `etcd`
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,

@@ -13,7 +13,8 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         "idle" => "rounds secs filter no-range groups",
         "memory" => "nodes only",
         "servers" => {
-            "rounds secs filter dir payload batch clients keys against peers program redis rate baseline"
+            "rounds secs filter dir payload batch clients keys against peers program redis rate baseline \
+             outages"
         }
         "wal" | "floor" => "rounds secs filter dir no-range",
         "recovery" => "rounds filter dir no-range mib",

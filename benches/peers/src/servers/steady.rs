@@ -13,8 +13,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::task::JoinHandle;
 
-use super::{measure, name_of, Client, Requests, Servers};
+use super::{measure, name_of, Asked, Client, Requests, Servers};
 use crate::util::{fig, Figure, Lat};
 
 /// A run lasts until each server has completed this many checkpoints.
@@ -97,32 +98,13 @@ async fn load(
     let (start, seconds, is_over) = (Instant::now(), Mutex::default(), AtomicBool::new(false));
     let timeline = Arc::new(Timeline { start, seconds, is_over });
 
-    let count = clients.len();
-    let ask = |(first, mut client): (usize, Client)| {
-        let (timeline, value) = (timeline.clone(), value.clone());
-        let planned =
-            move |number: &usize| start + Duration::from_secs_f64(*number as f64 / rate as f64);
-        let name = move |number: &usize, len| {
-            name_of((*number as u64 % requests.keys) * requests.stride % requests.keys, len)
-        };
-        tokio::spawn(async move {
-            let mut numbers = (first..).step_by(count).peekable();
-            while !timeline.is_over.load(Relaxed) {
-                let next = planned(numbers.peek().expect("there is no end"));
-                tokio::time::sleep_until(next.into()).await;
-                let now = Instant::now().max(next);
-                let due = std::iter::from_fn(|| numbers.next_if(|number| planned(number) <= now));
-                let due: Vec<_> = due.take(requests.depth).collect();
-
-                let names: Vec<_> = due.iter().map(|number| name(number, value.len())).collect();
-                client.set(&names, &value).await;
-                for at in due.iter().map(planned) {
-                    timeline.note(at, |second| second.latencies.push(at.elapsed()));
-                }
-            }
-        })
+    let (watched, noted) = (timeline.clone(), timeline.clone());
+    let goes_on = move |_| !watched.is_over.load(Relaxed);
+    let note = move |at: Instant, outcome: &Asked<()>| {
+        outcome.as_ref().unwrap_or_else(|why| panic!("SET failed: {why}"));
+        noted.note(at, |second| second.latencies.push(at.elapsed()));
     };
-    let tasks: Vec<_> = clients.into_iter().enumerate().map(ask).collect();
+    let tasks = send_at_rate(clients, requests, (start, rate), value, goes_on, note);
 
     // The clients run on the runtime's own threads, so this one may block.
     let checkpoints = thread::scope(|scope| {
@@ -138,6 +120,41 @@ async fn load(
 
     let seconds = std::mem::take(&mut *timeline.seconds.lock().unwrap());
     (seconds, checkpoints)
+}
+
+/// Plans `rate` writes per second from `start` on, and sends each for whose time `goes_on` returns
+/// true. `note` gets that time and the outcome.
+pub(super) fn send_at_rate(
+    clients: Vec<Client>,
+    requests: Requests,
+    (start, rate): (Instant, usize),
+    value: Bytes,
+    goes_on: impl Fn(Instant) -> bool + Clone + Send + 'static,
+    note: impl Fn(Instant, &Asked<()>) + Clone + Send + 'static,
+) -> Vec<JoinHandle<()>> {
+    let count = clients.len();
+    let ask = |(first, mut client): (usize, Client)| {
+        let (goes_on, note, value) = (goes_on.clone(), note.clone(), value.clone());
+        let planned =
+            move |number: &usize| start + Duration::from_secs_f64(*number as f64 / rate as f64);
+        let name = move |number: &usize, len| {
+            name_of((*number as u64 % requests.keys) * requests.stride % requests.keys, len)
+        };
+        tokio::spawn(async move {
+            let mut numbers = (first..).step_by(count).peekable();
+            while let Some(next) = numbers.peek().map(planned).filter(|next| goes_on(*next)) {
+                tokio::time::sleep_until(next.into()).await;
+                let now = Instant::now().max(next);
+                let due = std::iter::from_fn(|| numbers.next_if(|number| planned(number) <= now));
+                let due: Vec<_> = due.take(requests.depth).collect();
+
+                let names: Vec<_> = due.iter().map(|number| name(number, value.len())).collect();
+                let outcome = client.try_set(&names, &value).await;
+                due.iter().for_each(|number| note(planned(number), &outcome));
+            }
+        })
+    };
+    clients.into_iter().enumerate().map(ask).collect()
 }
 
 /// Times a small sync and a sleep, over and over. Both stall if the machine does.

@@ -62,6 +62,15 @@ fn cluster() -> ([SimDisk; 3], [Arc<Claim>; 3]) {
 }
 
 #[test]
+fn a_store_that_has_applied_nothing_hears_the_version_in_its_handshake() {
+    let (_, [one, two, _]) = cluster();
+    one.set_region(&Arc::new(Region { version: crate::VERSION, ..Region::first(&ALL) }));
+    assert!(two.cluster_version() < crate::VERSION);
+    assert_eq!(greet(&one, &two), [Ok(()), Ok(())]);
+    assert_eq!(two.cluster_version(), crate::VERSION);
+}
+
+#[test]
 fn a_cluster_begins_when_all_founders_are_there() {
     let disks = ALL.map(|id| SimDisk::new(id.0));
     let [a, b] = [0, 1].map(|n| start(&disks[n], ALL[n], &ALL, 0));

@@ -147,7 +147,11 @@ impl Links {
         let (link, name) = (Arc::clone(link), format!("s{}-to-s{store}", self.config.store));
         let thread = std::thread::Builder::new().name(name);
         let run = move || _ = super::supervise(&*receiver, "transport", || link.run(&*receiver));
-        self.threads.lock().push(thread.spawn(run)?);
+
+        // The link of a removed store ends, but its stack stays mapped for as long as we hold its handle.
+        let mut threads = self.threads.lock();
+        threads.retain(|thread| !thread.is_finished());
+        threads.push(thread.spawn(run)?);
         Ok(())
     }
 

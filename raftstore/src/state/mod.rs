@@ -30,11 +30,11 @@
 mod file;
 mod future;
 mod machine;
-mod overload;
 mod proposal;
 mod requests;
 mod service;
 mod versions;
+mod window;
 
 use std::fmt;
 use std::io::{self, Read, Write};

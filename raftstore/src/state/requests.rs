@@ -132,8 +132,7 @@ impl<S: State> Requests<S> {
 
     /// Retries the refused reads, and ends the requests that have timed out. Returns whether any
     /// are left.
-    pub(super) fn tick(self: &Arc<Self>) -> bool {
-        let now = self.host.now();
+    pub(super) fn tick(self: &Arc<Self>, now: Duration) -> bool {
         let parked = mem::take(&mut self.table.lock().parked);
         for (read, why) in parked {
             if read.deadline <= now { read.look.refuse(why) } else { self.attempt(read) }

@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The replica that gets the commands, and their rate as a multiple of the capacity.
 const LOADS: [(&str, u32); 4] = [("leader", 2), ("follower", 2), ("leader", 10), ("follower", 10)];
 
-type Answer = Result<(), ReplicaError>;
+/// What has become of a command, and how long that took, to within a few milliseconds.
+type Answer = (Result<(), ReplicaError>, Duration);
 
 #[derive(Clone, Default)]
 struct Slow;
@@ -75,33 +76,49 @@ fn offer(dir: &Path, to_leader: bool, rate: u32, time: Duration) -> Result<Vec<A
     let replica = replicas.iter().find(|it| is_up && (it.leader() == Some(it.id())) == to_leader);
     let replica = replica.ok_or("the replicas have elected no leader")?;
 
-    let start = Instant::now();
-    let mut futures = Vec::new();
-    while futures.is_empty() || start.elapsed() < time {
-        thread::sleep(Duration::from_millis(5));
-        futures
-            .resize_with((start.elapsed() * rate).as_secs() as usize, || replica.propose_async(""));
-    }
-
-    thread::sleep(2 * TIMEOUT);
+    let (start, count) = (Instant::now(), (time * rate).as_secs().max(1) as usize);
     let mut context = Context::from_waker(Waker::noop());
-    let answers = futures.iter_mut().map(|future| match Pin::new(future).poll(&mut context) {
-        Poll::Ready(answer) => Ok(answer),
-        Poll::Pending => Err("a command has no answer after twice its timeout".to_owned()),
-    });
-    answers.collect()
+    let (mut answers, mut pending) = (Vec::new(), Vec::new());
+    while answers.len() < count || !pending.is_empty() {
+        thread::sleep(Duration::from_millis(5));
+        let now = start.elapsed();
+        if now > time + 2 * TIMEOUT {
+            return Err("a command has no answer after twice its timeout".to_owned());
+        }
+
+        while answers.len() < count.min((now * rate).as_secs() as usize) {
+            pending.push((answers.len(), now, replica.propose_async("")));
+            answers.push(None);
+        }
+        pending.retain_mut(|(number, sent, future)| {
+            let Poll::Ready(result) = Pin::new(future).poll(&mut context) else { return true };
+            answers[*number] = Some((result, start.elapsed() - *sent));
+            false
+        });
+    }
+    Ok(answers.into_iter().flatten().collect())
 }
 
 fn report(name: &str, rate: f64, answers: &[Answer]) {
     let unknown = |answers: &[Answer]| {
-        answers.iter().filter(|it| matches!(it, Err(ReplicaError::Unknown(_)))).count() as f64
+        answers.iter().filter(|it| matches!(it.0, Err(ReplicaError::Unknown(_)))).count() as f64
     };
-    let failed_in_a_row = answers.split(Result::is_ok).map(<[_]>::len).max().unwrap_or(0);
+    let completed_per_s = |answers: &[Answer]| {
+        rate * answers.iter().filter(|it| it.0.is_ok()).count() as f64 / answers.len() as f64
+    };
+    let failed_in_a_row = answers.split(|it| it.0.is_ok()).map(<[_]>::len).max().unwrap_or(0);
+    print(name, "completed_per_s", completed_per_s(answers), "1/s");
     print(name, "unknown", unknown(answers), "count");
     print(name, "longest_outage", failed_in_a_row as f64 / rate, "s");
 
     let steady = &answers[answers.len() * 2 / 3..];
-    let completed = steady.iter().flatten().count() as f64;
-    print(name, "steady_completed_per_s", rate * completed / steady.len() as f64, "1/s");
+    print(name, "steady_completed_per_s", completed_per_s(steady), "1/s");
     print(name, "steady_unknown", unknown(steady), "count");
+
+    let refused = steady.iter().filter(|it| matches!(it.0, Err(ReplicaError::Refused(_))));
+    let mut waits: Vec<Duration> = refused.map(|it| it.1).collect();
+    waits.sort_unstable();
+    if let Some(median) = waits.get(waits.len() / 2) {
+        print(name, "steady_refusal_median", median.as_secs_f64() * 1e3, "ms");
+    }
 }

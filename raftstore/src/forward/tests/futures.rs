@@ -237,7 +237,6 @@ fn tasks_are_refused_beyond_the_limits_but_threads_are_not() {
         }
         assert_eq!(poll(&mut service.propose_async(b"")), refused(Refusal::Busy));
         assert_eq!(poll(&mut service.read_async(|_| ())), refused(Refusal::Busy));
-        assert_eq!(scene.seen.lock().requests.len(), count);
 
         let mut blocking = service.start_read(Caller::Thread, Freshness::Linearizable, |_| ());
         scene.confirm_reads();

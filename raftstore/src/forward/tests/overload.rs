@@ -1,6 +1,6 @@
 //! Simulates a leader whose state is slow. Time passes within `apply`, while clients keep proposing.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use raft::LogId;
 
@@ -12,10 +12,12 @@ const TIMEOUT_MS: u64 = TIMEOUT.as_millis() as u64;
 
 thread_local! {
     static CLIENTS: RefCell<Option<Clients>> = const { RefCell::new(None) };
+    /// The first command from this time on takes that much longer.
+    static PAUSE: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
 }
 
-/// When a command was sent, and how long it took unless it was refused.
-type Timed = (u64, Option<u64>);
+/// When a command was sent, how long it took, and whether it was refused.
+type Timed = (u64, u64, bool);
 
 /// All times are in milliseconds.
 struct Clients {
@@ -25,7 +27,6 @@ struct Clients {
     /// The number of commands that arrive at a time, and how long one takes to apply then.
     load: Box<dyn Fn(u64) -> (u64, u64)>,
     outcomes: Arc<Mutex<Vec<Timed>>>,
-    batch_end: u64,
 }
 
 impl Clients {
@@ -38,14 +39,12 @@ impl Clients {
                 b"",
                 Proposer::new(move |outcome| {
                     let took = seen.now().as_millis() as u64 - sent;
-                    outcomes.lock().push((sent, (outcome != BUSY).then_some(took)));
+                    outcomes.lock().push((sent, took, outcome == BUSY));
                 }),
             );
         }
 
         if self.now.is_multiple_of(50) {
-            let waiting = self.seen.lock().proposed.len() as u64;
-            self.seen.lock().commit = self.batch_end + waiting;
             self.service.tick();
         }
     }
@@ -54,7 +53,9 @@ impl Clients {
 /// Lets the time of one command pass, if a simulation runs on this thread.
 pub(super) fn take_time() {
     with_clients(|clients| {
-        (0..(clients.load)(clients.now).1).for_each(|_| clients.pass_millisecond());
+        let pause = PAUSE.get().filter(|(at, _)| *at <= clients.now).inspect(|_| PAUSE.set(None));
+        let time = (clients.load)(clients.now).1 + pause.map_or(0, |(_, time)| time);
+        (0..time).for_each(|_| clients.pass_millisecond());
     });
 }
 
@@ -68,6 +69,8 @@ struct Counts {
     in_time: u64,
     late: u64,
     refused: u64,
+    /// Those of the refused commands that have had to wait for that.
+    refused_late: u64,
 }
 
 /// Runs until the end of `counted`.
@@ -77,22 +80,12 @@ fn simulate(
 ) -> (Scene, Counts) {
     let (mut scene, outcomes) = (Scene::new(Some(ME)), Arc::default());
     let (seen, service, load) = (scene.seen.clone(), scene.service.clone(), Box::new(load));
-    CLIENTS.set(Some(Clients {
-        seen,
-        service,
-        now: 0,
-        load,
-        outcomes: Arc::clone(&outcomes),
-        batch_end: 0,
-    }));
+    CLIENTS.set(Some(Clients { seen, service, now: 0, load, outcomes: Arc::clone(&outcomes) }));
 
     while scene.seen.now() < Duration::from_millis(counted.end) {
         let first = scene.machine.view().last.index + 1;
         let batch = std::mem::take(&mut scene.seen.lock().proposed);
-        with_clients(|clients| {
-            clients.batch_end += batch.len() as u64;
-            clients.pass_millisecond();
-        });
+        with_clients(Clients::pass_millisecond);
 
         let mut entries = Vec::new();
         for (Proposal { region, epoch, body, callback }, index) in batch.into_iter().zip(first..) {
@@ -101,18 +94,18 @@ fn simulate(
         }
         if let Some(run) = Run::new(1, first, entries) {
             scene.machine.apply(RegionId::FIRST, &run.into());
-            scene.seen.lock().applied = scene.machine.view().last.index;
         }
     }
     CLIENTS.take();
 
     let mut counts = Counts::default();
-    for (_, took) in outcomes.lock().iter().filter(|(sent, _)| counted.contains(sent)) {
-        match took {
-            Some(..=TIMEOUT_MS) => counts.in_time += 1,
-            Some(_) => counts.late += 1,
-            None => counts.refused += 1,
+    for (_, took, is_refused) in outcomes.lock().iter().filter(|it| counted.contains(&it.0)) {
+        match (is_refused, took) {
+            (false, ..=TIMEOUT_MS) => counts.in_time += 1,
+            (false, _) => counts.late += 1,
+            (true, _) => counts.refused += 1,
         }
+        counts.refused_late += u64::from(*is_refused && *took > 0);
     }
     (scene, counts)
 }
@@ -127,7 +120,30 @@ fn beyond_its_capacity_a_leader_refuses_the_excess_and_serves_the_rest_in_time()
     for period in [18, 10, 2] {
         let (_, counts) = simulate(100_000..130_000, move |now| (every(period, now), 20));
         assert!(counts.late == 0 && counts.in_time > 30 * 45, "{period}: {counts:?}");
+        assert!(counts.refused_late * 4 < counts.refused, "{period}: {counts:?}");
     }
+}
+
+#[test]
+fn ten_times_the_capacity_is_served_from_the_start() {
+    let (_, counts) = simulate(0..30_000, |now| (every(2, now), 20));
+    assert!(counts.late * 100 < counts.in_time && counts.in_time > 30 * 45, "{counts:?}");
+}
+
+#[test]
+fn cheap_commands_do_not_open_the_log_to_a_burst_of_costly_ones() {
+    let load = |now| match now {
+        ..10_000 => (1, 0),
+        _ => (5000 * u64::from(now == 10_000), 20),
+    };
+    let (_, counts) = simulate(10_000..20_000, load);
+    assert!(counts.late < 20 && counts.in_time > 140, "{counts:?}");
+}
+
+#[test]
+fn a_burst_of_cheap_commands_takes_few_round_trips() {
+    let (_, counts) = simulate(0..6, |now| (10_000 * u64::from(now == 1), 0));
+    assert_eq!(counts.in_time, 10_000);
 }
 
 #[test]
@@ -159,29 +175,52 @@ fn bursts_that_finish_in_time_are_not_refused_even_after_an_overload() {
 }
 
 #[test]
-fn one_long_pause_causes_no_refusal() {
-    let cost = |now| if (5000..5100).contains(&now) { 3 * TIMEOUT_MS } else { 2 };
-    let (_, counts) = simulate(0..30_000, move |now| (every(10, now), cost(now)));
-    assert!(counts.refused == 0 && counts.late > 0, "{counts:?}");
+fn one_pause_only_fails_the_commands_whose_time_it_takes() {
+    // The state is busy for a fifth of the time, or for four fifths.
+    for (pause, cost) in [(TIMEOUT_MS / 2, 8), (TIMEOUT_MS * 9 / 10, 8), (3 * TIMEOUT_MS, 2)] {
+        PAUSE.set(Some((5000, pause)));
+        let (_, counts) = simulate(0..30_000, move |now| (every(10, now), cost));
+
+        let doomed = pause.saturating_sub(TIMEOUT_MS) / 10;
+        let failed = counts.refused + counts.late;
+        // Some more have too little time left. If all had entered the log, a quarter more would fail.
+        assert!(failed <= doomed + doomed / 20, "{pause}: {counts:?}");
+        assert!(failed >= doomed && counts.in_time > 2000, "{pause}: {counts:?}");
+    }
 }
 
 #[test]
-fn an_overload_is_not_retried_by_any_store_and_spares_changes_of_members() {
+fn commands_that_are_lost_on_their_way_do_not_hold_up_the_others() {
+    let scene = Scene::new(Some(TWO));
+    let _writes: Vec<_> = (0..20).map(|_| scene.write()).collect();
+    assert_eq!(std::mem::take(&mut scene.seen.lock().requests).len(), 16);
+
+    scene.tick_at(TIMEOUT / 10);
+    assert_eq!(scene.seen.lock().requests.len(), 4);
+    scene.service.stop();
+}
+
+#[test]
+fn a_waiting_command_hears_why_those_before_it_have_failed() {
+    for why in [Refusal::Busy, Refusal::DiskFull(ME)] {
+        let scene = Scene::new(Some(ME));
+        let writes: Vec<_> = (0..100).map(|_| scene.write()).collect();
+        let proposed = std::mem::take(&mut scene.seen.lock().proposed);
+        proposed.into_iter().for_each(|it| it.callback.refuse(why.clone()));
+
+        scene.tick_at(TIMEOUT);
+        assert_eq!(writes[99].try_recv(), Ok(Err(ReplicaError::Refused(why))));
+    }
+}
+
+#[test]
+fn a_change_of_members_does_not_wait_behind_commands() {
     let (leader, _) = simulate(0..30_000, |now| (every(10, now), 20));
     let writes: Vec<_> = (0..100).map(|_| leader.write()).collect();
     assert_eq!(writes[99].try_recv(), Ok(BUSY));
 
-    let follower = Scene::new(Some(TWO));
-    let (write, (_, id, body)) = (follower.write(), follower.request());
-    leader.service.on_request(ME, id, body);
-    follower.service.on_reply(TWO, id, leader.seen.lock().replies[0].2.clone());
-    assert_eq!(write.try_recv(), Ok(BUSY));
-
     let proposed = leader.seen.lock().proposed.len();
     leader.service.change_stores(&StoreChange::Leave(THREE), Proposer::new(drop));
     assert_eq!(leader.seen.lock().proposed.len(), proposed + 1);
-
-    // As a follower, it still refuses what its own state can't apply in time.
-    leader.seen.lock().leader = Some(TWO);
-    assert_eq!(leader.write().try_recv(), Ok(BUSY));
+    leader.service.stop();
 }

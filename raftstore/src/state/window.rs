@@ -1,0 +1,245 @@
+//! Decides when a command may go to the log.
+//!
+//! A command in the log must be applied, even after its caller has given up. So a replica only lets
+//! a *window* of its commands go. The others wait here in order, where they can still be refused.
+//!
+//! **The window starts small, and grows with each answer**, as in TCP. It is never larger than two
+//! short batches at the state's latest pace. A slow network or disk thus doesn't shrink it, and after
+//! a pause of the state, it opens again within a few round trips.
+//!
+//! **Under overload**, each free place would go to a command that has no time left. So once one has
+//! timed out here although answers kept coming, only those wait that should get a place with half of
+//! their time to spare. It doesn't begin earlier, because a burst or a pause may well end in time.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::machine::Refusal;
+
+/// Two batches of one command are the least that keeps the state busy.
+const PLACES_MIN: usize = 2;
+const PLACES_FIRST: usize = 32;
+
+/// A burst of 10,000 cheap commands thus takes five round trips.
+const PLACES_PER_ANSWER: usize = 8;
+
+/// A batch should take at most this fraction of the timeout.
+const BATCH: u32 = 32;
+
+/// Ending a batch may take this many times as long. It often has a fixed cost, which smaller
+/// batches would only pay more often.
+const END_FACTOR: u32 = 8;
+
+/// The commands of one replica that wait or are in flight. The caller provides all times.
+pub(super) struct Window<T> {
+    timeout: Duration,
+    /// Each with its deadline, oldest first.
+    waiting: VecDeque<(Duration, T)>,
+    /// The unanswered commands that were let go in this `round`.
+    in_flight: usize,
+    round: u64,
+    places: usize,
+    /// The commands of the last batch, and their time. Under overload, older batches count too.
+    work: (usize, Duration),
+    /// As that work suggests.
+    places_max: usize,
+    halves_at: Duration,
+    /// When the state's current batch began.
+    batch_began: Option<Duration>,
+    /// When the state last did anything, or the round began.
+    active_at: Duration,
+    pace: Pace,
+    /// Zero without an overload. It ends after the idle time that the refused commands would have taken.
+    excess: Duration,
+    /// Why the commands in flight fail, if they do.
+    refusal: Option<Refusal>,
+    ticked_at: Duration,
+    /// Only one thread lets commands go at a time, so that they keep their order.
+    pub(super) is_filling: bool,
+}
+
+/// How fast answers come while commands wait for them.
+#[derive(Clone, Copy, Default)]
+struct Pace {
+    time: Duration,
+    answers: u32,
+    /// The answers since the last tick that found any, and the time of that tick.
+    recent: u32,
+    since: Duration,
+    has_paused: bool,
+}
+
+impl<T> Window<T> {
+    pub(super) fn new(timeout: Duration) -> Window<T> {
+        Window {
+            timeout,
+            waiting: VecDeque::new(),
+            in_flight: 0,
+            round: 0,
+            places: PLACES_FIRST,
+            work: (0, Duration::ZERO),
+            places_max: usize::MAX,
+            halves_at: Duration::ZERO,
+            batch_began: None,
+            active_at: Duration::ZERO,
+            pace: Pace::default(),
+            excess: Duration::ZERO,
+            refusal: None,
+            ticked_at: Duration::ZERO,
+            is_filling: false,
+        }
+    }
+
+    /// Adds a command, or returns it if those before it would leave it no time.
+    pub(super) fn push(&mut self, now: Duration, command: T) -> Result<(), (T, Refusal)> {
+        if !self.excess.is_zero() && !self.fits(self.len(), self.timeout) {
+            self.excess = (self.excess + self.pace.cost()).min(2 * self.timeout);
+            return Err((command, self.refusal()));
+        }
+        if self.len() == 0 {
+            (self.active_at, self.pace.since) = (now, now);
+        }
+        self.waiting.push_back((now + self.timeout, command));
+        Ok(())
+    }
+
+    /// Returns the next command if it has a place, with its deadline and the round for [`Window::end`].
+    pub(super) fn next(&mut self, now: Duration) -> Option<(T, Duration, u64)> {
+        // Half of the window commits while the state works on the other half.
+        let places = match self.batch_began {
+            None => self.places / 2,
+            Some(began) if now <= began + self.timeout / BATCH => self.places,
+            Some(_) => PLACES_MIN,
+        };
+        let has_place = self.in_flight < places;
+        let (deadline, command) = self.waiting.pop_front_if(|(due, _)| has_place && now <= *due)?;
+
+        self.in_flight += 1;
+        Some((command, deadline, self.round))
+    }
+
+    /// Frees the place of a command. A `refusal` explains those of the waiting commands too.
+    pub(super) fn end(&mut self, round: u64, is_answered: bool, refusal: Option<Refusal>) {
+        // A window that isn't needed doesn't grow, since later commands may cost far more.
+        if is_answered && self.len() >= self.places / 4 {
+            self.places = (self.places + PLACES_PER_ANSWER).min(self.places_max);
+        }
+        self.in_flight -= usize::from(round == self.round);
+        self.pace.recent += u32::from(is_answered);
+        self.refusal = refusal.or(self.refusal.take().filter(|_| !is_answered));
+    }
+
+    pub(super) fn begin_batch(&mut self, now: Duration) {
+        self.batch_began = Some(now);
+    }
+
+    /// Measures a batch with the commands of any replica. The last of them was applied at `applied`.
+    pub(super) fn end_batch(&mut self, now: Duration, commands: usize, applied: Duration) {
+        self.active_at = now;
+        let Some(began) = self.batch_began.take().filter(|_| commands > 0) else { return };
+
+        let time = applied.saturating_sub(began) + now.saturating_sub(applied) / END_FACTOR;
+        // Under overload, a few cheap commands must not open the window for costly ones.
+        let before = if self.excess.is_zero() { (0, Duration::ZERO) } else { self.work };
+        self.work = (before.0 + commands, before.1 + time);
+
+        let (commands, time) = self.work;
+        let fitting = 2.0 * commands as f64 * (self.timeout / BATCH).div_duration_f64(time);
+        self.places_max = (fitting as usize).max(PLACES_MIN);
+        self.places = self.places.min(self.places_max);
+    }
+
+    /// Returns the commands that can't be served in time, and the reason.
+    pub(super) fn tick(&mut self, now: Duration) -> (Vec<T>, Refusal) {
+        if self.halves_at <= now {
+            self.places = (self.places / 2).max(self.places.min(PLACES_FIRST));
+            self.work = (self.work.0 / 2, self.work.1 / 2);
+            self.halves_at = now + self.timeout / 2;
+        }
+        // If the state is idle for long, the commands in flight may be lost, and must not block others.
+        if self.batch_began.is_none() && self.active_at + 2 * self.timeout / BATCH <= now {
+            (self.in_flight, self.round, self.active_at) = (0, self.round + 1, now);
+        }
+        self.watch_overload(now);
+
+        let (mut late, mut ahead) = (Vec::new(), self.in_flight);
+        if self.excess.is_zero() {
+            let count = self.waiting.partition_point(|(deadline, _)| *deadline <= now);
+            late.extend(self.waiting.drain(..count).map(|(_, command)| command));
+        } else {
+            // This thins the queue evenly, so no long run of commands is refused.
+            for (deadline, command) in std::mem::take(&mut self.waiting) {
+                if self.fits(ahead, deadline.saturating_sub(now)) {
+                    self.waiting.push_back((deadline, command));
+                    ahead += 1;
+                } else {
+                    late.push(command);
+                }
+            }
+        }
+        (late, self.refusal())
+    }
+
+    pub(super) fn needs_ticks(&self) -> bool {
+        !self.waiting.is_empty() || !self.excess.is_zero()
+    }
+
+    /// Frees all places, and returns all waiting commands.
+    pub(super) fn clear(&mut self) -> Vec<T> {
+        (self.in_flight, self.round) = (0, self.round + 1);
+        self.waiting.drain(..).map(|(_, command)| command).collect()
+    }
+
+    /// Measures the pace, and finds out whether an overload has begun or ended.
+    fn watch_overload(&mut self, now: Duration) {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
+        if self.waiting.is_empty() {
+            self.excess = self.excess.saturating_sub(elapsed);
+        }
+        if !self.needs_ticks() {
+            return self.pace = Pace { since: now, ..Pace::default() };
+        }
+
+        // A single pause says nothing about the next commands, so the evidence starts over after it.
+        let (gap, pace) = (now.saturating_sub(self.pace.since), &mut self.pace);
+        if gap > self.timeout / 2 && !pace.has_paused && self.excess.is_zero() {
+            if pace.recent > 0 {
+                *pace = Pace { since: now, has_paused: true, ..Pace::default() };
+            }
+            return;
+        }
+        if pace.recent > 0 {
+            let (time, answers) = (pace.time + gap, pace.answers + pace.recent);
+            *pace = match time < 2 * self.timeout {
+                true => Pace { time, answers, recent: 0, since: now, ..*pace },
+                false => {
+                    Pace { time: time / 2, answers: answers / 2, since: now, ..<_>::default() }
+                }
+            };
+        }
+
+        let has_timed_out = self.waiting.front().is_some_and(|(deadline, _)| *deadline <= now);
+        if has_timed_out && pace.time >= self.timeout / 2 {
+            self.excess = self.excess.max(self.timeout / 8);
+        }
+    }
+
+    /// Returns whether a command with this time `left` keeps half a timeout, even at half the pace.
+    fn fits(&self, ahead: usize, left: Duration) -> bool {
+        self.pace.cost().mul_f64(2.0 * ahead as f64) + self.timeout / 2 <= left
+    }
+
+    fn len(&self) -> usize {
+        self.in_flight + self.waiting.len()
+    }
+
+    fn refusal(&self) -> Refusal {
+        self.refusal.clone().unwrap_or(Refusal::Busy)
+    }
+}
+
+impl Pace {
+    fn cost(&self) -> Duration {
+        self.time / self.answers.max(1)
+    }
+}

@@ -438,7 +438,12 @@ impl<M: Machine> Applier<M> {
         }
 
         let number = self.machine.checkpoint_number();
-        if std::mem::replace(&mut self.checkpoint_number, number) != number || number.is_none() {
+        let before = std::mem::replace(&mut self.checkpoint_number, number);
+        // A new checkpoint counts even if the machine keeps the log that it covers.
+        if before.is_some() && before != number {
+            self.log_bytes_durable = log_bytes;
+        }
+        if before != number || number.is_none() {
             self.report_durable(log_bytes, reports);
         }
     }

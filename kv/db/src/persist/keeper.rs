@@ -13,6 +13,7 @@
 //! snapshot. We keep the file until a checkpoint includes its data. See [`raftstore::snapshot`].
 //!
 //! **Fallback.** If there's enough space, the last two checkpoints are kept, see [`recovery`].
+//! The older one needs the log between the two, which is only kept if it is short.
 //!
 //! **Quotas.** At a quota, the older checkpoint is deleted, provided that this process has written
 //! the newer one, or that the log no longer reaches back to it. A failed checkpoint is retried
@@ -36,6 +37,10 @@ use super::snapshot;
 use crate::engine::{MemEngine, Memory, Read, RegionState};
 
 const KEPT: usize = 2;
+
+/// The log back to the older checkpoint is kept if it's at most this fraction of
+/// [`CheckpointOptions::log_bytes_min`], which is 16 MiB by default.
+const FALLBACK_LOG: u64 = 4;
 
 /// Where to write checkpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,8 +90,12 @@ pub(crate) struct Keeper {
     cut_off: Vec<u64>,
     /// Snapshots from other stores that no checkpoint covers yet.
     snapshots: Vec<FileName>,
-    /// The index up to which each region's log may be truncated.
+    /// The index up to which each region's log may be truncated, but for `fallback`.
     durable: BTreeMap<RegionId, Index>,
+    /// What the last checkpoint covers, and the one before it if the log is kept back to there.
+    covered: BTreeMap<RegionId, Index>,
+    fallback: Option<BTreeMap<RegionId, Index>>,
+    fallback_bytes_max: u64,
     running: Option<RunningCheckpoint>,
     /// The number of the last checkpoint since startup, or 0. Until there is one, we still need the
     /// older ones.
@@ -100,6 +109,8 @@ pub(crate) struct Keeper {
 #[derive(Debug)]
 struct RunningCheckpoint {
     covers: BTreeMap<RegionId, Index>,
+    /// Whether the log will be kept back to the checkpoint before this one.
+    keeps_log: bool,
     job: WriteJob,
 }
 
@@ -158,6 +169,9 @@ impl Keeper {
         schedule.slow_down();
         schedule.loaded(engine.memory().live_bytes);
 
+        let regions = engine.read(|state| state.regions());
+        let covered = regions.iter().map(|it| (it.region.id, it.applied.index)).collect();
+
         let next = found.last().map_or(1, |last| last + 1);
         let keeper = Keeper {
             disk,
@@ -169,6 +183,9 @@ impl Keeper {
             kept: loaded.into_iter().collect(),
             snapshots,
             durable,
+            covered,
+            fallback: None,
+            fallback_bytes_max: options.log_bytes_min / FALLBACK_LOG,
             running: None,
             written: 0,
             awaited: 0,
@@ -198,8 +215,10 @@ impl Keeper {
             remove(&*self.disk, &old.to_string());
         }
         self.snapshots.extend(FileName::parse(file));
-        let durable = self.durable.entry(region).or_default();
-        *durable = last.index.max(*durable);
+        for covers in [&mut self.durable, &mut self.covered].into_iter().chain(&mut self.fallback) {
+            let index = covers.entry(region).or_default();
+            *index = last.index.max(*index);
+        }
         self.schedule.grew(bytes);
         Ok(state)
     }
@@ -222,7 +241,9 @@ impl Keeper {
         for name in self.snapshots.extract_if(.., |name| name.region == region) {
             remove(&*self.disk, &name.to_string());
         }
-        self.durable.remove(&region);
+        for covers in [&mut self.durable, &mut self.covered].into_iter().chain(&mut self.fallback) {
+            covers.remove(&region);
+        }
         if let Some(running) = &mut self.running {
             running.covers.remove(&region);
         }
@@ -245,7 +266,7 @@ impl Keeper {
 
     /// Returns the index up to which the log may be truncated.
     pub(crate) fn durable(&self, region: RegionId) -> Index {
-        self.durable.get(&region).copied().unwrap_or(0)
+        self.fallback.as_ref().unwrap_or(&self.durable).get(&region).copied().unwrap_or(0)
     }
 
     /// Returns how much log to retain for lagging followers.
@@ -309,7 +330,10 @@ impl Keeper {
         let is_put_off =
             std::mem::take(&mut self.is_put_off) && !is_awaited && !schedule::is_disk_low(&sizes);
         if !was_running && !is_put_off && self.schedule.is_due(log_bytes, &sizes) {
+            let has_room = !schedule::is_disk_low(&sizes) && !self.schedule.lacks_space();
+            let is_short = log_bytes.max(self.schedule.unsaved_bytes()) <= self.fallback_bytes_max;
             self.begin(engine);
+            self.running.iter_mut().for_each(|running| running.keeps_log = has_room && is_short);
             // In a simulation, it's already complete.
             self.settle(false)?;
         }
@@ -372,7 +396,7 @@ impl Keeper {
                 }
             }
         };
-        self.running = Some(RunningCheckpoint { covers, job });
+        self.running = Some(RunningCheckpoint { covers, keeps_log: false, job });
     }
 
     /// Checks whether the checkpoint has finished (or with `wait`, waits until it has).
@@ -381,7 +405,8 @@ impl Keeper {
             WriteJob::Thread(thread) => wait || thread.is_finished(),
             WriteJob::Done(_) => true,
         };
-        let Some(RunningCheckpoint { covers, job }) = self.running.take_if(|running| done(running))
+        let Some(RunningCheckpoint { covers, keeps_log, job }) =
+            self.running.take_if(|running| done(running))
         else {
             return Ok(());
         };
@@ -404,6 +429,8 @@ impl Keeper {
                     let durable = self.durable.entry(region).or_default();
                     *durable = index.max(*durable);
                 }
+                let older = std::mem::replace(&mut self.covered, self.durable.clone());
+                self.fallback = keeps_log.then_some(older);
                 self.written = self.next - 1;
                 self.schedule.succeeded();
                 Ok(())
@@ -456,6 +483,7 @@ impl Keeper {
     fn drop_fallbacks(&mut self) {
         self.cut_off.drain(..).for_each(|seq| remove(&*self.disk, &name(seq)));
         if self.written > 0 {
+            self.fallback = None;
             let older = self.kept.drain(..self.kept.len() - 1);
             older.for_each(|seq| remove(&*self.disk, &name(seq)));
         }

@@ -165,9 +165,9 @@ fn by_default_the_log_between_checkpoints_follows_the_size_of_the_data() {
         assert_eq!(keeper.spare_log_bytes(&engine) >> 20, (enough >> 20) - 8);
 
         keeper.maintain(enough - 1, &engine).expect("fine");
-        assert_eq!(keeper.durable(ID), index - 1, "not yet");
+        assert_eq!(keeper.written(), index - 1, "not yet");
         keeper.maintain(enough + (1 << 20), &engine).expect("fine");
-        assert_eq!(keeper.durable(ID), index);
+        assert_eq!(keeper.written(), index);
     }
 }
 
@@ -287,7 +287,7 @@ fn the_older_checkpoint_makes_room_while_the_next_is_being_written() {
     checkpoint(&mut keeper, &engine);
     let (unfinished, end) = std::sync::mpsc::channel::<()>();
     let job = WriteJob::Thread(thread::spawn(move || end.recv().or(Err(WriteError::Stopped))));
-    keeper.running = Some(RunningCheckpoint { covers: BTreeMap::new(), job });
+    keeper.running = Some(RunningCheckpoint { covers: BTreeMap::new(), job, keeps_log: false });
     keeper.next += 1;
 
     for (capacity, kept) in [(None, vec![name(3), name(4)]), (Some(disk.used()), vec![name(4)])] {
@@ -571,4 +571,29 @@ fn a_checkpoint_hurries_once_the_store_waits_for_one() {
         keeper.maintain(0, &engine).expect("fine");
         assert_eq!(pacer.pause_millis(4096, 0).is_some(), pauses);
     }
+}
+
+#[test]
+fn a_short_log_is_kept_back_to_the_older_checkpoint_even_across_a_restart() {
+    const MIB: u64 = 1 << 20;
+    let disk = SimDisk::new(1);
+    let options = CheckpointOptions { background: Background::Inline, ..<_>::default() };
+    let open = |log| Keeper::open(disk.mount(), options, forgotten(log)).expect("whole").0;
+    let (mut keeper, mut engine) = (open(0), engine());
+    let mut save = |keeper: &mut Keeper, index, log_bytes| {
+        apply(&mut engine, index);
+        keeper.maintain(log_bytes, &engine).expect("fine");
+        keeper.durable(ID)
+    };
+
+    assert_eq!([10, 20].map(|index| save(&mut keeper, index, 8 * MIB)), [0, 10]);
+    assert_eq!(save(&mut keeper, 30, 17 * MIB), 30);
+    assert_eq!(save(&mut keeper, 40, 16 * MIB), 30);
+
+    drop(keeper);
+    let mut keeper = open(30);
+    assert_eq!(save(&mut keeper, 50, 8 * MIB), 40);
+
+    disk.set_capacity(Some(disk.used() + 10 * MIB));
+    assert_eq!(save(&mut keeper, 60, 8 * MIB), 60);
 }

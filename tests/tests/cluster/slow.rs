@@ -115,6 +115,18 @@ fn a_late_follower_reads_ranges_itself_and_whatever_the_leader_does_not_answer()
 }
 
 #[test]
+fn a_late_follower_reads_large_values_itself() {
+    for is_split in [false, true] {
+        let mut cluster = with_late_followers(3, is_split);
+        let large = Op::put("large", "v".repeat(32 << 10));
+        cluster.route_within(StoreId(1), large.into(), ms(100)).expect("a result");
+
+        assert!(!has_to_wait(&mut cluster, Op::get("k")), "{is_split}");
+        assert!(has_to_wait(&mut cluster, Op::get("large")), "{is_split}");
+    }
+}
+
+#[test]
 fn a_follower_whose_disk_hangs_disturbs_nobody() {
     for seed in 0..4 {
         let mut cluster = Cluster::sim(3, seed);

@@ -115,6 +115,8 @@ pub enum MemoryHolder {
     Snapshot,
     #[error("a backup")]
     Backup,
+    #[error("old watches")]
+    Watches,
 }
 
 impl Error {
@@ -257,8 +259,8 @@ fn read_error(tag: u8, from: &mut Reader<'_>) -> Result<Error, CodecError> {
 
 /// Returns the error that was sent as this text.
 fn of_text(text: String) -> Error {
-    use MemoryHolder::{Backup, Checkpoint, Fragmentation, Snapshot};
-    let held = [Fragmentation, Checkpoint, Snapshot, Backup].map(Error::MemoryHeld);
+    use MemoryHolder::{Backup, Checkpoint, Fragmentation, Snapshot, Watches};
+    let held = [Fragmentation, Checkpoint, Snapshot, Backup, Watches].map(Error::MemoryHeld);
     held.into_iter().find(|error| error.to_string() == text).unwrap_or(Error::Rejected(text))
 }
 

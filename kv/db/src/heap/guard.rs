@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
+use std::{fmt, panic, thread};
 
 use raftstore::RegionId;
 
@@ -38,6 +38,9 @@ pub(crate) struct Guard {
     pub(super) patience: u32,
     pass: Option<Pass>,
     pub(super) rests_until: Instant,
+    /// The number of the last complete checkpoint, and whether one has been abandoned since.
+    checkpoint: u64,
+    has_abandoned: bool,
 }
 
 struct Pass {
@@ -59,7 +62,22 @@ impl Guard {
     pub(crate) fn new(gauge: Gauge, engine: &MemEngine, backlog_bytes: u64) -> Guard {
         let (reader, looked) = (gauge.heap.add(engine.reader()), Instant::now());
         let (patience, rests_until) = (PATIENCE, looked);
-        Guard { gauge, reader, backlog_bytes, looked, patience, pass: None, rests_until }
+        Guard {
+            gauge,
+            reader,
+            backlog_bytes,
+            looked,
+            patience,
+            pass: None,
+            rests_until,
+            checkpoint: 0,
+            has_abandoned: false,
+        }
+    }
+
+    /// Notes the number of the last complete checkpoint.
+    pub(crate) fn saved(&mut self, checkpoint: u64) {
+        self.has_abandoned &= std::mem::replace(&mut self.checkpoint, checkpoint) == checkpoint;
     }
 
     /// Returns how far the memory is below the limit.
@@ -115,9 +133,14 @@ impl Guard {
             }
 
             views.retain(|view| view.holder == Checkpoint || Some(view.region) == region);
-            let ended = views.extract_if(.., |view| usage.must_revoke(view.holder, is_follower));
+            // Two checkpoints in a row are never abandoned, or the log could grow without a limit.
+            let may_end = |holder| holder != Checkpoint || !self.has_abandoned;
+            let ended = views.extract_if(.., |view| {
+                may_end(view.holder) && usage.must_revoke(view.holder, is_follower)
+            });
             if let Some(holder) = ended.inspect(|view| view.revoke()).map(|view| view.holder).max()
             {
+                self.has_abandoned |= holder == Checkpoint;
                 log::warn!("gave up {holder}, because memory is short");
             }
 
@@ -173,7 +196,8 @@ impl Pass {
         let mut step = || engine.repack(*region, cursor, large_bytes);
         let apart = thread::scope(|scope| {
             let thread = thread::Builder::new().name("repack".into());
-            thread.spawn_scoped(scope, &mut step).ok()?.join().ok()
+            let joined = thread.spawn_scoped(scope, &mut step).ok()?.join();
+            Some(joined.unwrap_or_else(|panic| panic::resume_unwind(panic)))
         });
 
         let outcome = apart.unwrap_or_else(step);

@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use self::usage::Usage;
 use crate::command::answer::MemoryHolder;
 use crate::engine::MemReader;
+use crate::engine::rows::watches;
 
 /// The memory of a process. All of its stores must share this, since the allocator counts them together.
 #[derive(Debug)]
@@ -111,6 +112,19 @@ impl Gauge {
     /// Returns the memory in use, including the gaps. This takes no lock.
     pub(crate) fn footprint(&self) -> u64 {
         (self.used)().saturating_add((self.heap.gaps)())
+    }
+
+    /// Returns the most that the watches of all regions can take. This looks at each region.
+    pub(crate) fn watch_bytes(&self) -> u64 {
+        let count = |engine: Arc<MemReader>| {
+            engine.read(|state| {
+                let data = state.regions().into_iter().map(|it| state.content().data(it.region.id));
+                data.map(watches::count).sum::<u64>()
+            })
+        };
+        let state = self.heap.state.lock();
+        let tokens: u64 = state.engines.iter().filter_map(Weak::upgrade).map(count).sum();
+        tokens * watches::TOKEN_BYTES_MAX
     }
 
     /// Measures the memory. Call this regularly, since it needs a reading from before each view.

@@ -124,6 +124,20 @@ fn entries_only_wait_for_a_view_that_holds_much() {
 }
 
 #[test]
+fn no_two_checkpoints_in_a_row_are_abandoned() {
+    let (engine, mut guard) = store(&heap());
+    ALLOCATOR.set((90, 31));
+    let abandoned = [0, 0, 1, 1].map(|complete| {
+        guard.saved(complete);
+        let view = engine.snapshot().draining(ID, Checkpoint);
+        let usage = guard.await_views(None, 0, &|| {});
+        assert!(usage.shortage().is_some(), "writes wait");
+        view.next_piece(Cf::Default).is_err()
+    });
+    assert_eq!(abandoned, [true, false, true, false]);
+}
+
+#[test]
 fn a_follower_goes_on_once_its_checkpoint_has_released_enough_despite_its_backlog() {
     let (mut engine, mut guard) = store(&heap());
     let view = engine.snapshot().draining(ID, Checkpoint);

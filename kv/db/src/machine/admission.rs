@@ -8,12 +8,16 @@
 //! This is only possible on the leader, before a write enters the log. After that, all replicas
 //! must execute it.
 
-use crate::command::answer::Error;
+use raftstore::RegionId;
+use raftstore::internal::versions::DROP_WATCHES_VERSION;
+
+use crate::command::answer::{Error, MemoryHolder};
 use crate::command::encoding::Ops;
 use crate::command::meaning::Meaning;
 use crate::command::{Condition, Op};
 use crate::engine::{MemReader, Read};
 use crate::heap::Gauge;
+use crate::heap::usage::Usage;
 
 pub(crate) struct Admission {
     pub(crate) reader: MemReader,
@@ -32,7 +36,19 @@ impl Admission {
         let only_deletes =
             || Ops::read(request).is_ok_and(|ops| ops.flatten().all(|op| never_adds(&op)));
         let why = usage.shortage().filter(|_| !self.makes_room(request));
+        if why == Some(Error::OutOfMemory) && self.is_full_of_watches(&usage) {
+            return Err(Error::MemoryHeld(MemoryHolder::Watches));
+        }
         why.or_else(|| usage.emergency().filter(|_| !only_deletes())).map_or(Ok(()), Err)
+    }
+
+    /// Returns whether the store is full, but may have room once it has dropped its watches.
+    pub(crate) fn is_full_of_watches(&self, usage: &Usage) -> bool {
+        let may_drop = || {
+            let first = self.reader.read(|state| state.region(RegionId::FIRST));
+            first.is_some_and(|first| first.region.version >= DROP_WATCHES_VERSION)
+        };
+        usage.is_full() && may_drop() && usage.lasting() - usage.max <= self.memory.watch_bytes()
     }
 
     /// Like [`Admission::check`], if another replica's store is full.
@@ -82,7 +98,7 @@ pub(crate) fn never_adds(op: &Op<&[u8]>) -> bool {
         | Op::DeleteAll
         | Op::Check { .. }
         | Op::ChangeStores { .. } => true,
-        // The tokens of watched keys have a limit of their own.
+        // The tokens of watched keys have a limit of their own, and give way to data.
         op => op.is_read_only() || matches!(op.meaning(), Some(Meaning::Watch { .. })),
     }
 }
@@ -90,7 +106,7 @@ pub(crate) fn never_adds(op: &Op<&[u8]>) -> bool {
 #[cfg(test)]
 mod tests {
     use raft::LogId;
-    use raftstore::{Region, RegionId, StoreId};
+    use raftstore::{Region, StoreId};
 
     use super::*;
     use crate::command::{Cf, Expiry, Request};

@@ -53,6 +53,7 @@ struct Seen {
     first: Option<Region>,
     /// The only region of which there is no replica.
     absent: Option<RegionId>,
+    regions: Vec<RegionId>,
     fenced: BTreeSet<StoreId>,
     now: Duration,
     leader: Option<StoreId>,
@@ -78,7 +79,7 @@ impl Host<KvMachine> for Fake {
     }
 
     fn regions(&self) -> Vec<RegionId> {
-        Vec::new()
+        self.0.lock().regions.clone()
     }
 
     fn status(&self, id: RegionId) -> Option<RegionStatus> {

@@ -20,6 +20,9 @@ use crate::engine::{RegionData, WriteBatch};
 /// With more tokens in a region, the older half is removed.
 pub(crate) const TOKENS_MAX: u64 = 32 << 10;
 
+/// A token takes at most this much memory, with its share of the tree.
+pub(crate) const TOKEN_BYTES_MAX: u64 = 256;
+
 const START: &[u8] = b"\xffw";
 const END: &[u8] = b"\xffx";
 
@@ -49,7 +52,7 @@ pub(crate) fn watch(batch: &mut WriteBatch<'_>, region: &Region, key: &[u8], new
     }
 
     let token = token(batch.data(), key).unwrap_or(new.to_be_bytes());
-    if batch.data().count(Cf::Session, START, END) >= TOKENS_MAX {
+    if count(batch.data()) >= TOKENS_MAX {
         remove_older_half(batch);
     }
 
@@ -59,10 +62,15 @@ pub(crate) fn watch(batch: &mut WriteBatch<'_>, region: &Region, key: &[u8], new
     i64::from_be_bytes(token)
 }
 
-fn remove_older_half(batch: &mut WriteBatch<'_>) {
+pub(crate) fn count(data: &RegionData) -> u64 {
+    data.count(Cf::Session, START, END)
+}
+
+/// Removes half of the tokens, or a single one that is left.
+pub(crate) fn remove_older_half(batch: &mut WriteBatch<'_>) {
     let mut rows = rows(batch.data());
     rows.sort_by(|(_, a), (_, b)| a.get(TOKEN_BYTES..).cmp(&b.get(TOKEN_BYTES..)));
-    for (key, _) in &rows[..rows.len() / 2] {
+    for (key, _) in &rows[..(rows.len() / 2).max(rows.len().min(1))] {
         batch.delete(Cf::Session, key);
     }
 }

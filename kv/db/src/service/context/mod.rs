@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use raftstore::forward::{Forwarder, Host};
+use raftstore::internal::versions::SHORT_READ_VERSION;
 use raftstore::store::RegionStatus;
 use raftstore::{Refusal, Region, RegionId, StoreId};
 
@@ -129,14 +130,18 @@ impl Context {
 
     /// Returns whether the local replica of a region is likely to be recent enough for a read.
     pub(crate) fn is_current(&self, status: &RegionStatus, read: &Request) -> bool {
+        status.leader == Some(self.store())
+            || (self.is_usable(status) && !self.is_late_for(status, read))
+    }
+
+    /// Returns whether the local replica of a region can serve a read, even if only after a wait.
+    pub(crate) fn is_usable(&self, status: &RegionStatus) -> bool {
         let (me, region) = (self.store(), status.region.id);
         let keeps_up = || {
             let (now, census) = (self.now(), self.census().lock());
             census.can_serve(me, now) && !census.is_pending(me, region, now)
         };
-        let is_full_member = region == RegionId::FIRST || is_voter(status);
-        status.leader == Some(me)
-            || (is_full_member && keeps_up() && !self.is_late_for(status, read))
+        (region == RegionId::FIRST || is_voter(status)) && keeps_up()
     }
 
     /// Returns whether this store has yet to apply entries that were committed a pass ago, so that
@@ -146,7 +151,7 @@ impl Context {
         let is_late =
             status.applied < status.commit && self.late.read().contains(&status.region.id);
         // A long read would hold up the leader's writes, and any range may be full of expired keys.
-        is_late && !read.is_long(|| u32::MAX.into())
+        is_late && status.region.version >= SHORT_READ_VERSION && !read.is_long(|| u32::MAX.into())
     }
 
     pub(crate) fn are_current(&self, regions: &[RegionId], read: &Request) -> bool {

@@ -11,14 +11,17 @@
 //! | [`parts`], [`waiting`] | requests that have met a lock. For reads, any voter does this |
 //! | [`fences`] | holds back writes for a script |
 //! | [`views`] | keeps the data of a moment for a backup |
+//! | [`watches`] | makes room by dropping old watches. Any store does this |
 
 pub(crate) mod fences;
 pub(crate) mod parts;
 pub(crate) mod views;
 mod waiting;
+mod watches;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,6 +63,8 @@ pub(crate) struct Leader {
     waiting: Mutex<Waiting<Resume>>,
     fences: Fences,
     views: Mutex<Views>,
+    /// The regions have yet to answer the last request to drop watches.
+    is_dropping: Arc<AtomicBool>,
 }
 
 impl Leader {
@@ -76,16 +81,17 @@ impl Leader {
             waiting: Mutex::default(),
             fences: Fences::default(),
             views: Mutex::default(),
+            is_dropping: Arc::default(),
         }
     }
 
-    /// Ends the waits and the views whose time is up. Returns whether any request was waiting.
+    /// Ends the waits and the views whose time is up. Returns whether the next tick is due soon.
     pub(crate) fn tick(&self) -> bool {
         self.expire_views();
 
         let waiting = self.waiting.lock().regions();
         waiting.iter().for_each(|region| self.review_waiting(*region));
-        !waiting.is_empty()
+        self.drop_watches() || !waiting.is_empty()
     }
 
     /// Returns the time for a request, or `None` unless this store leads and has set its clock.
@@ -251,7 +257,7 @@ impl Leader {
             {
                 callback.answer(Err(Error::Rejected(why.to_string())));
             }
-            Admin::Stores(_) => {
+            Admin::Stores(_) | Admin::DropWatches => {
                 let (region, epoch) = (status.region.id, status.region.epoch);
                 // The sender may have encoded it for another version.
                 match Checked::validate(admin.encode(status.region.version)) {

@@ -192,7 +192,7 @@ impl Placement {
         StoreReport {
             start: self.seed,
             memory_max: memory.max,
-            is_full: memory.is_full(),
+            is_full: memory.is_full() && !self.router.leader.admission.is_full_of_watches(&memory),
             transferred: context.share_pins(),
             vitals,
         }

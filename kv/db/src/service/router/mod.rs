@@ -19,7 +19,7 @@ mod driver;
 mod jobs;
 mod older;
 mod reads;
-mod relay;
+pub(crate) mod relay;
 mod survey;
 pub(crate) mod transaction;
 pub(crate) mod transfer;

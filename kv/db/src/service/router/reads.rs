@@ -8,16 +8,18 @@
 //! missed nothing. That takes one round.
 //!
 //! A read of a key that is locked twice in a row takes its turn like a write. A store that lags in
-//! a region reads it from the leader.
+//! a region reads it from the leader, but one that only applies late reads large values itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftstore::RegionId;
+use raftstore::store::RegionStatus;
+use raftstore::{Refusal, RegionId};
 
 use super::Router;
 use super::cut::{self, Share};
 use super::jobs::Job;
+use super::relay::if_short;
 use super::transaction::mismatch;
 use crate::command::answer::Error;
 use crate::command::remedy::Remedy;
@@ -86,14 +88,29 @@ impl Router {
     ) {
         let request = Request::new(ops);
         let status = self.context.host.status(region);
-        if status.is_some_and(|status| self.context.is_current(&status, &request)) {
+        if status.as_ref().is_some_and(|status| self.context.is_current(status, &request)) {
             return self.leader.read_here((region, version), request, false, callback);
         }
 
-        match encode_read(version, &request) {
-            Ok(body) => self.context.ask(region, body, deadline, callback),
-            Err(why) => callback.answer(Err(why)),
+        let body = match encode_read(version, &request) {
+            Ok(body) => body,
+            Err(why) => return callback.answer(Err(why)),
+        };
+        let is_only_late = |it: RegionStatus| {
+            self.context.is_late_for(&it, &request) && self.context.is_usable(&it)
+        };
+        if !status.is_some_and(is_only_late) {
+            return self.context.ask(region, body, deadline, callback);
         }
+
+        let leader = Arc::clone(&self.leader);
+        let callback = KvCallback::new(move |answer| match answer {
+            Err(Error::Refused(Refusal::Busy)) => {
+                leader.read_here((region, version), request, false, callback);
+            }
+            answer => callback.answer(answer),
+        });
+        self.context.ask(region, if_short(&body), deadline, callback);
     }
 
     /// Reads all shares. If nothing has changed since the round `before`, there was a moment between

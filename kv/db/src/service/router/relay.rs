@@ -6,7 +6,8 @@
 //! Without a request, the other store answers once its directory is up to date.
 //!
 //! A slow store doesn't relay if reaching a healthy store would take even longer. A follower that only
-//! applies late relays nothing but short reads, to its leader.
+//! applies late relays nothing but short reads, to its leader. Only that knows how large the values are by
+//! now, so it refuses those with a large reply, which would fill its queues and delay Raft's messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use raftstore::codec::CodecError;
 use raftstore::forward::Call;
 use raftstore::internal::versions::DETOUR_VERSION;
 use raftstore::store::RegionStatus;
-use raftstore::{RegionId, StoreId};
+use raftstore::{Refusal, RegionId, StoreId};
 
 use super::Router;
 use super::jobs::{Job, Stage};
@@ -24,7 +25,11 @@ use crate::command::Request;
 use crate::command::answer::Answer;
 use crate::command::body::{Body, Delegated};
 use crate::machine::callback::KvCallback;
+use crate::machine::execute::rules::response_bytes;
 use crate::service::context::courier::invalid;
+
+/// The largest reply that a leader sends to a follower which could serve the read itself.
+const SHORT_REPLY_BYTES: usize = 16 << 10;
 
 impl Router {
     /// Returns the job if this store should do it itself.
@@ -51,8 +56,7 @@ impl Router {
         request: Request,
         callback: KvCallback,
     ) {
-        let may_go = status.region.version >= DETOUR_VERSION;
-        let leader = status.leader.filter(|it| may_go && *it != self.context.store());
+        let leader = status.leader.filter(|it| *it != self.context.store());
         let Some((leader, Ok(body))) = leader.map(|it| (it, request.encode())) else {
             return self.submit_read(&status, true, request, callback);
         };
@@ -62,7 +66,10 @@ impl Router {
             Ok(response) => callback.answer(Ok(response)),
             Err(_) => router.submit_read(&status, true, request, callback),
         });
-        self.send_relayed(leader, &body, self.context.now(), callback);
+        let body = Delegated { time_left: Duration::ZERO, request: &body }.encode(Body::TimedRelay);
+        let deadline = self.context.now() + self.context.timing.reply;
+        let call = Call::new(RegionId::FIRST, if_short(&body), callback, deadline);
+        self.context.forwarder.route(call, Some(leader));
     }
 
     pub(crate) fn send_relayed(
@@ -126,4 +133,17 @@ impl Router {
             Err(why) => callback.answer(Err(invalid(why))),
         }
     }
+}
+
+pub(super) fn if_short(read: &[u8]) -> Bytes {
+    [&[Body::IfShort as u8], read].concat().into()
+}
+
+/// Returns the callback for the read in a [`Body::IfShort`].
+pub(crate) fn refusing_large(callback: KvCallback) -> KvCallback {
+    KvCallback::new(move |answer: Answer| {
+        let results = answer.iter().flat_map(|response| &response.results);
+        let is_short = results.map(response_bytes).sum::<usize>() <= SHORT_REPLY_BYTES;
+        callback.answer(if is_short { answer } else { Err(Refusal::Busy.into()) });
+    })
 }

@@ -1,9 +1,12 @@
-//! Tests that a write waits for memory which only a view holds.
+//! Tests that a write waits for memory which only a view or old watches hold.
 
 use std::sync::atomic::Ordering;
 
+use raftstore::internal::versions::DROP_WATCHES_VERSION;
+
 use super::*;
 use crate::command::answer::MemoryHolder;
+use crate::engine::rows::watches;
 use crate::redis::reply::error_text;
 
 #[test]
@@ -39,4 +42,47 @@ fn a_write_waits_for_a_backup_to_release_memory_or_hears_what_holds_it() {
     tick_at(wait);
     scene.commit();
     assert!(late.try_recv().unwrap().is_ok());
+}
+
+#[test]
+fn a_write_waits_while_old_watches_make_way_for_it() {
+    let (used, heap) = (Arc::new(AtomicU64::new(0)), Arc::<Heap>::default());
+    let mut scene = Scene::with(Some(ME), |options| {
+        let used = Arc::clone(&used);
+        options.memory_used = Box::new(move || used.load(Ordering::Relaxed));
+        options.memory_max = 10_000;
+        options.heap = Arc::clone(&heap);
+    });
+    let _engine = heap.add(scene.machine.reader());
+    let watch = |scene: &mut Scene, version| {
+        scene.machine.create(Region { version, ..region(RegionId::FIRST) });
+        for key in ["a", "b", "c"] {
+            let op = Meaning::Watch { key: key.into(), token: 1 }.wrap();
+            scene.apply(&stamped(op).encode().unwrap());
+        }
+    };
+
+    // Older stores can't drop them, and it's of no use if the data alone is too large.
+    for (version, bytes) in [(DROP_WATCHES_VERSION - 1, 10_100), (DROP_WATCHES_VERSION, 11_000)] {
+        watch(&mut scene, version);
+        used.store(bytes, Ordering::Relaxed);
+        assert_eq!(scene.write().try_recv(), Ok(Err(Error::OutOfMemory)));
+        assert!(!scene.service.leader.tick() && scene.is_quiet());
+    }
+
+    used.store(10_100, Ordering::Relaxed);
+    scene.host.0.lock().regions = vec![RegionId::FIRST];
+    let write = scene.write();
+    for left in [2, 1, 0] {
+        assert!(scene.service.leader.tick() && scene.service.leader.tick());
+        let Proposal { body, callback, .. } = scene.proposal();
+        scene.apply(&body);
+        callback.answer(done());
+        assert_eq!(scene.service.context.with_data(RegionId::FIRST, watches::count), left);
+    }
+
+    used.store(9_000, Ordering::Relaxed);
+    scene.service.context.timers.tick(Duration::ZERO);
+    scene.commit();
+    assert_eq!(write.try_recv(), Ok(done()));
 }

@@ -1,0 +1,35 @@
+//! Drops the older watches of a store that would otherwise be full.
+//!
+//! Only a write of its key removes a [watch](crate::engine::rows::watches), so those of keys that are
+//! never written pile up. A store that is over its limit because of them has each of its regions
+//! drop the older half, until it has room again. Meanwhile, writes wait instead of failing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use raftstore::VERSION;
+
+use super::Leader;
+use crate::command::admin::Admin;
+use crate::engine::rows::watches;
+
+impl Leader {
+    /// Returns whether watches are being dropped. This store needn't lead their regions.
+    pub(super) fn drop_watches(&self) -> bool {
+        let (context, memory) = (&self.context, &self.admission.memory);
+        if memory.footprint() <= memory.max || !self.admission.is_full_of_watches(&memory.usage()) {
+            return false;
+        }
+
+        if !self.is_dropping.swap(true, Ordering::Relaxed) {
+            let mut regions = context.host.regions();
+            regions.retain(|region| context.with_data(*region, watches::count) > 0);
+            let command = |region| (region, Admin::DropWatches.encode(VERSION));
+
+            let is_dropping = Arc::clone(&self.is_dropping);
+            let done = move |_| is_dropping.store(false, Ordering::Relaxed);
+            context.ask_all(regions.into_iter().map(command).collect(), context.now(), done);
+        }
+        true
+    }
+}

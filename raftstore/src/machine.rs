@@ -300,7 +300,7 @@ pub trait Machine: Send + 'static {
     fn durable(&self, region: RegionId) -> Index;
 
     /// Returns a number that changes whenever [`Machine::maintain`] changes [`Machine::durable`] for
-    /// any region. Without one, all regions are asked on each tick.
+    /// any region, and with each checkpoint. Without one, all regions are asked on each tick.
     fn checkpoint_number(&self) -> Option<u64> {
         None
     }

@@ -46,7 +46,7 @@ pub(super) struct Window<T> {
     halves_at: Duration,
     /// When the state's current batch began.
     batch_began: Option<Duration>,
-    /// When the state last did anything, or the round began.
+    /// The time of the last answer or the round's beginning, plus the state's busy time since then.
     active_at: Duration,
     pace: Pace,
     /// Zero without an overload. It ends after the idle time that the refused commands would have taken.
@@ -135,8 +135,11 @@ impl<T> Window<T> {
 
     /// Measures a batch with the commands of any replica. The last of them was applied at `applied`.
     pub(super) fn end_batch(&mut self, now: Duration, commands: usize, applied: Duration) {
-        self.active_at = now;
-        let Some(began) = self.batch_began.take().filter(|_| commands > 0) else { return };
+        let Some(began) = self.batch_began.take() else { return };
+        self.active_at += now.saturating_sub(began.max(self.active_at));
+        if commands == 0 {
+            return;
+        }
 
         let time = applied.saturating_sub(began) + now.saturating_sub(applied) / END_FACTOR;
         // Under overload, a few cheap commands must not open the window for costly ones.
@@ -156,7 +159,10 @@ impl<T> Window<T> {
             self.work = (self.work.0 / 2, self.work.1 / 2);
             self.halves_at = now + self.timeout / 2;
         }
-        // If the state is idle for long, the commands in flight may be lost, and must not block others.
+        if self.pace.recent > 0 {
+            self.active_at = now;
+        }
+        // If the state has long had time for them, the commands in flight may be lost, and must not block others.
         if self.batch_began.is_none() && self.active_at + 2 * self.timeout / BATCH <= now {
             (self.in_flight, self.round, self.active_at) = (0, self.round + 1, now);
         }

@@ -8,6 +8,8 @@
 //! This is only possible on the leader, before a write enters the log. After that, all replicas
 //! must execute it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use raftstore::RegionId;
 use raftstore::internal::versions::DROP_WATCHES_VERSION;
 
@@ -22,9 +24,15 @@ use crate::heap::usage::Usage;
 pub(crate) struct Admission {
     pub(crate) reader: MemReader,
     pub(crate) memory: Gauge,
+    /// Watches are not what fills the store. This lasts for a tick, since counting them is slow.
+    pub(crate) is_full_of_data: AtomicBool,
 }
 
 impl Admission {
+    pub(crate) fn new(reader: MemReader, memory: Gauge) -> Admission {
+        Admission { reader, memory, is_full_of_data: AtomicBool::new(false) }
+    }
+
     /// Checks a request before it is proposed. Fails if memory is short and the request might need
     /// more of it.
     pub(crate) fn check(&self, request: &[u8]) -> Result<(), Error> {
@@ -48,7 +56,13 @@ impl Admission {
             let first = self.reader.read(|state| state.region(RegionId::FIRST));
             first.is_some_and(|first| first.region.version >= DROP_WATCHES_VERSION)
         };
-        usage.is_full() && may_drop() && usage.lasting() - usage.max <= self.memory.watch_bytes()
+        if !usage.is_full() || self.is_full_of_data.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        let may_help = may_drop() && usage.lasting() - usage.max <= self.memory.watch_bytes();
+        self.is_full_of_data.store(!may_help, Ordering::Relaxed);
+        may_help
     }
 
     /// Like [`Admission::check`], if another replica's store is full.
@@ -119,7 +133,7 @@ mod tests {
         engine.set_region(RegionState { region, applied: LogId::ZERO, time: 0 });
         engine.write(RegionId::FIRST, LogId::new(1, 1), |to| to.put(Cf::Default, b"lock", b"ann"));
         let memory = Gauge { max: 1, used: Box::new(|| 2), refresh: || {}, heap: <_>::default() };
-        let full = Admission { reader: engine.reader(), memory };
+        let full = Admission::new(engine.reader(), memory);
 
         let expiry = Expiry::After(1000);
         let expire =

@@ -269,6 +269,11 @@ impl Keeper {
         self.fallback.as_ref().unwrap_or(&self.durable).get(&region).copied().unwrap_or(0)
     }
 
+    /// Returns a number that changes with each checkpoint, and when the log for the older one is given up.
+    pub(crate) fn durable_number(&self) -> u64 {
+        2 * self.written + u64::from(self.fallback.is_none())
+    }
+
     /// Returns how much log to retain for lagging followers.
     pub(crate) fn log_bytes_max(&self, engine: &MemEngine) -> u64 {
         schedule::log_bytes_max(&self.sizes(engine))
@@ -317,7 +322,8 @@ impl Keeper {
         let sizes = self.sizes(engine);
         self.schedule.tick(&sizes);
 
-        if self.kept.len() + self.cut_off.len() > 1 && schedule::is_disk_low(&sizes) {
+        let has_fallback = self.kept.len() + self.cut_off.len() > 1 || self.fallback.is_some();
+        if has_fallback && schedule::is_disk_low(&sizes) {
             self.drop_fallbacks();
         }
 

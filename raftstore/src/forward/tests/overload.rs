@@ -191,12 +191,16 @@ fn one_pause_only_fails_the_commands_whose_time_it_takes() {
 
 #[test]
 fn commands_that_are_lost_on_their_way_do_not_hold_up_the_others() {
-    let scene = Scene::new(Some(TWO));
-    let _writes: Vec<_> = (0..20).map(|_| scene.write()).collect();
-    assert_eq!(std::mem::take(&mut scene.seen.lock().requests).len(), 16);
+    let mut scene = Scene::new(Some(TWO));
+    let _writes: Vec<_> = (0..40).map(|_| scene.write()).collect();
+    assert_eq!(scene.seen.lock().requests.len(), 16);
 
-    scene.tick_at(TIMEOUT / 10);
-    assert_eq!(scene.seen.lock().requests.len(), 4);
+    // Meanwhile, the commands of other replicas keep coming.
+    for step in 1..=10 {
+        scene.apply_data(Bytes::new());
+        scene.tick_at(TIMEOUT * step / 100);
+    }
+    assert_eq!(scene.seen.lock().requests.len(), 40);
     scene.service.stop();
 }
 

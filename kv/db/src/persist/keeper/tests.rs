@@ -594,6 +594,9 @@ fn a_short_log_is_kept_back_to_the_older_checkpoint_even_across_a_restart() {
     let mut keeper = open(30);
     assert_eq!(save(&mut keeper, 50, 8 * MIB), 40);
 
+    let number = keeper.durable_number();
     disk.set_capacity(Some(disk.used() + 10 * MIB));
+    assert_eq!(save(&mut keeper, 55, 0), 50);
+    assert_ne!(keeper.durable_number(), number);
     assert_eq!(save(&mut keeper, 60, 8 * MIB), 60);
 }

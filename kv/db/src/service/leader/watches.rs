@@ -17,6 +17,7 @@ impl Leader {
     /// Returns whether watches are being dropped. This store needn't lead their regions.
     pub(super) fn drop_watches(&self) -> bool {
         let (context, memory) = (&self.context, &self.admission.memory);
+        self.admission.is_full_of_data.store(false, Ordering::Relaxed);
         if memory.footprint() <= memory.max || !self.admission.is_full_of_watches(&memory.usage()) {
             return false;
         }

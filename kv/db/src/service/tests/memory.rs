@@ -72,6 +72,7 @@ fn a_write_waits_while_old_watches_make_way_for_it() {
 
     used.store(10_100, Ordering::Relaxed);
     scene.host.0.lock().regions = vec![RegionId::FIRST];
+    assert!(scene.service.leader.tick());
     let write = scene.write();
     for left in [2, 1, 0] {
         assert!(scene.service.leader.tick() && scene.service.leader.tick());

@@ -186,6 +186,12 @@ impl<T> Window<T> {
         (late, self.refusal())
     }
 
+    /// Returns whether this many entries take half a timeout, or the current batch already has.
+    pub(super) fn is_swamped(&self, now: Duration, entries: u64) -> bool {
+        entries / u64::from(BATCH / 4) > self.places_max as u64
+            || self.batch_began.is_some_and(|began| began + self.timeout / 2 < now)
+    }
+
     pub(super) fn needs_ticks(&self) -> bool {
         !self.waiting.is_empty() || !self.excess.is_zero()
     }

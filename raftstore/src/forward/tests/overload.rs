@@ -218,6 +218,22 @@ fn a_waiting_command_hears_why_those_before_it_have_failed() {
 }
 
 #[test]
+fn a_leader_bounds_the_backlog_of_a_follower_that_has_no_window() {
+    let follower = Scene::new(Some(TWO));
+    let _write = follower.write();
+    let (_, id, unmarked) = follower.request();
+
+    // A command takes 20 ms, so 75 take half a timeout.
+    let (leader, _) = simulate(0..1000, |now| (every(100, now), 20));
+    for (backlog, is_refused) in [(60, false), (90, true)] {
+        leader.seen.lock().commit = backlog;
+        leader.service.on_request(THREE, id, unmarked.clone());
+        assert_eq!(leader.seen.lock().replies.is_empty(), !is_refused, "{backlog}");
+    }
+    leader.service.stop();
+}
+
+#[test]
 fn a_change_of_members_does_not_wait_behind_commands() {
     let (leader, _) = simulate(0..30_000, |now| (every(10, now), 20));
     let writes: Vec<_> = (0..100).map(|_| leader.write()).collect();

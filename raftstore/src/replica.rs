@@ -42,6 +42,10 @@ const CONNECT_TIMEOUTS: u32 = 2;
 /// stops, [`Replica::wait`] returns the reason, and you can replace it using [`Replica::admit`] and
 /// [`Replica::join`]. See [`identity`](crate::identity) for details.
 ///
+/// **Never start a store from an old copy of its directory.** That is only detected if it reaches a
+/// store that has seen its newer data. Otherwise, it may form a majority that lacks acknowledged
+/// commands. Replace the store, or restore all stores from a backup.
+///
 /// [The front page](crate) has an example.
 pub struct Replica<S: State> {
     node: NodeHandle<StateMachine<S>>,

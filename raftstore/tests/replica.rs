@@ -1,5 +1,8 @@
 //! What a service needs of a [`Replica`]: upgrades, repairs, and errors that name their cause.
 
+#[path = "../examples/transport/wire.rs"]
+mod wire;
+
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -12,9 +15,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raft::Body;
 use raftstore::disk::{DirDisk, WriteRoute, open_dir};
+use raftstore::identity::Claim;
 use raftstore::state::{StateMachine, StateOptions};
-use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
+use raftstore::transport::{Packet, Receiver, SendError, Transport};
 use raftstore::{RegionId, Replica, ReplicaBuilder, ReplicaError, State, StoreChange, StoreId};
 use tempfile::TempDir;
 
@@ -118,8 +122,8 @@ fn stall(replica: &Replica<Words>) -> impl Sized + use<> {
     (gate, read)
 }
 
-#[test]
-fn the_warning_names_a_slow_machine() {
+/// Returns the warnings of all tests since the first call.
+fn warnings() -> String {
     struct Warnings(Mutex<String>);
     impl log::Log for Warnings {
         fn enabled(&self, _: &log::Metadata<'_>) -> bool {
@@ -131,14 +135,72 @@ fn the_warning_names_a_slow_machine() {
         fn flush(&self) {}
     }
     static WARNINGS: Warnings = Warnings(Mutex::new(String::new()));
-    log::set_logger(&WARNINGS).expect("the only logger");
+    _ = log::set_logger(&WARNINGS);
     log::set_max_level(log::LevelFilter::Warn);
+    WARNINGS.0.lock().clone()
+}
 
+#[test]
+fn the_example_of_a_transport_refuses_an_emptied_store() {
+    warnings();
+    let (site, ends) = (Site::new(), Arc::default());
+    let open = |id| {
+        let ends = Arc::clone(&ends);
+        let builder = site.store::<0>(id);
+        let builder = builder.transport(move |id| Arc::new(wire::Wire(id, Arc::clone(&ends))));
+        builder.open(id, [51, 52, 53].map(|id| (id, ""))).expect("it opens")
+    };
+
+    let [one, two, three] = [51, 52, 53].map(open);
+    drop(three);
+    until(|| one.propose("kept").is_ok());
+    drop((one, two));
+
+    std::fs::remove_dir_all(site.dir.path().join("52")).expect("it is not in use");
+    let [two, three] = [52, 53].map(open);
+    let why = two.wait().expect_err("it has lost its data").to_string();
+    assert!(why.contains("a different data directory"), "{why}");
+
+    let _one = open(51);
+    assert_eq!(three.read(|it| it.words.contains("kept")).ok(), Some(true));
+    assert!(!warnings().contains("got a packet from store 5"));
+}
+
+#[test]
+fn packets_without_a_handshake_are_taken_with_one_warning() {
+    struct Careless(StoreId);
+    static RECEIVERS: Mutex<Vec<(StoreId, Arc<dyn Receiver>)>> = Mutex::new(Vec::new());
+    impl Transport for Careless {
+        fn start(&self, _: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
+            RECEIVERS.lock().push((self.0, receiver));
+            Ok(())
+        }
+        fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {
+            let found = RECEIVERS.lock().iter().find(|it| it.0 == to).cloned();
+            found.ok_or(SendError::Unreachable)?.1.receive(self.0, packet)
+        }
+        fn stop(&self) {}
+    }
+
+    warnings();
+    let site = Site::new();
+    let stores = [61, 62].map(|id| {
+        let builder = site.store::<0>(id).transport(|id| Arc::new(Careless(id)));
+        builder.open(id, [(61, ""), (62, "")]).expect("it opens")
+    });
+    until(|| stores[0].propose("word").is_ok());
+    let warning = "store 61: got a packet from store 62 without a handshake";
+    assert_eq!(warnings().matches(warning).count(), 1);
+}
+
+#[test]
+fn the_warning_names_a_slow_machine() {
+    warnings();
     let site = Site::new();
     let builder = site.store(77).election_timeout(Duration::from_millis(200));
     let replica = builder.open(77, [(77, "")]).expect("it opens");
     let _stalled = stall(&replica);
-    until(|| WARNINGS.0.lock().contains("store 77: the state machine has been busy for 200ms"));
+    until(|| warnings().contains("store 77: the state machine has been busy for 200ms"));
 }
 
 #[test]

@@ -737,6 +737,12 @@ impl Claim {
         }
     }
 
+    /// Returns whether nothing is known about a store, as if no transport had called [`Claim::meet`].
+    pub(crate) fn has_never_met(&self, store: StoreId) -> bool {
+        let record = self.record.lock();
+        !record.peers.contains_key(&store) && !record.has_left(store) && !record.is_fenced(store)
+    }
+
     /// Records how much of a peer's log is durable. `number` identifies its current start. If a
     /// newer one is already known, this returns false, and the message must be ignored.
     #[must_use]

@@ -11,7 +11,7 @@
 //!
 //! - An [`operator`] who follows the messages finishes, and never gives up a living store.
 //! - After a refusal, `recover` saves no less from the survivors than before.
-//! - No region is refused as outdated unless a survivor lags.
+//! - No region is refused as outdated unless a survivor lags in its range, or in the first region.
 //! - A repair loses no committed entry if every majority includes a survivor.
 //! - It only touches the regions of its preview.
 //! - A key that a store has served since the last fault stays served.
@@ -90,8 +90,8 @@ struct LossRun<'a> {
     kept: Vec<(StoreId, Bytes, Vec<usize>)>,
     /// The survivors that have lost power during a repair.
     restarted: BTreeSet<StoreId>,
-    /// Whether a survivor may have missed a split, a merge, a move or an entry of the first region.
-    has_lag: bool,
+    /// The ranges in which a survivor may have missed a split, a merge or a move.
+    lags: Vec<Arc<Region>>,
     /// The lists that `recover` would have saved from the survivors instead of the repair.
     saved: BTreeMap<Bytes, Vec<usize>>,
     /// The excused requests whose keys have all been served after a repair, which may have halved them.
@@ -126,7 +126,7 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
         repairs: 0,
         kept: Vec::new(),
         restarted: BTreeSet::new(),
-        has_lag: false,
+        lags: Vec::new(),
         saved: BTreeMap::new(),
         halved: BTreeSet::new(),
         copies: Vec::new(),
@@ -199,7 +199,7 @@ impl LossRun<'_> {
         self.work(ms(lag))?;
         self.recover_offline()?;
 
-        self.has_lag = absent.is_some() || self.replicas_differ();
+        self.lags = if absent.is_some() { all_keys() } else { self.differing_replicas() };
         victims.iter().for_each(|store| self.destroy(*store));
         self.victims = victims;
         self.sim().world_mut().heal();
@@ -229,7 +229,7 @@ impl LossRun<'_> {
         self.work(ms(400))?;
 
         self.count("repaired cluster lost again", 1);
-        self.has_lag = self.replicas_differ();
+        self.lags = self.differing_replicas();
         earlier.iter().take(2).for_each(|store| self.destroy(*store));
         Ok(())
     }
@@ -240,23 +240,38 @@ impl LossRun<'_> {
         world.stores_ever().flat_map(|store| on(store).map(move |it| (store, it))).collect()
     }
 
-    fn replicas_differ(&mut self) -> bool {
-        let mut seen = BTreeMap::new();
-        self.statuses().iter().any(|(_, it)| {
-            let state = (it.region.epoch, (it.region.id == RegionId::FIRST).then_some(it.applied));
-            *seen.entry(it.region.id).or_insert(state) != state
+    /// Returns the ranges of all pairs of replicas of a region that are `apart`.
+    fn ranges(&mut self, apart: fn(&RegionStatus, &RegionStatus) -> bool) -> Vec<Arc<Region>> {
+        let (statuses, mut ranges) = (self.statuses(), Vec::new());
+        for (_, it) in &statuses {
+            for (_, other) in &statuses {
+                if it.region.id != other.region.id || !apart(it, other) {
+                    continue;
+                }
+                // The first region has the directory, which concerns all keys.
+                if it.region.id == RegionId::FIRST {
+                    return all_keys();
+                }
+                ranges.extend([it, other].map(|it| Arc::clone(&it.region)));
+            }
+        }
+        ranges
+    }
+
+    fn differing_replicas(&mut self) -> Vec<Arc<Region>> {
+        self.ranges(|it, other| {
+            it.region.epoch != other.region.epoch
+                || it.region.id == RegionId::FIRST && it.applied != other.applied
         })
     }
 
-    /// Returns whether a survivor has both a shorter log and an older range than another. If no store
+    /// Returns where a survivor has both a shorter log and an older range than another. If no store
     /// had applied the split or merge at the loss, this only shows once the repair has committed the tails.
-    fn has_missed_a_range_change(&mut self) -> bool {
-        let statuses = self.statuses();
-        let is_behind = |it: &RegionStatus, other: &RegionStatus| {
-            let is_older = it.region.epoch.version < other.region.epoch.version;
-            it.region.id == other.region.id && is_older && (1..other.applied).contains(&it.last)
-        };
-        statuses.iter().any(|(_, it)| statuses.iter().any(|(_, other)| is_behind(it, other)))
+    fn missed_range_changes(&mut self) -> Vec<Arc<Region>> {
+        self.ranges(|it, other| {
+            it.region.epoch.version < other.region.epoch.version
+                && (1..other.applied).contains(&it.last)
+        })
     }
 
     /// Returns what `recover` saves of the survivors' replicas. It also finds dropped replicas in old
@@ -449,7 +464,7 @@ impl LossRun<'_> {
 
     fn interrupt(&mut self) -> Result<(), String> {
         self.count("repair interrupted", 1);
-        (self.listed, self.has_lag) = (None, true);
+        (self.listed, self.lags) = (None, all_keys());
         let survivors = self.survivors();
         if survivors.len() > 1 && self.rng.u8(..3) == 0 {
             self.destroy(survivors[0]);
@@ -567,21 +582,27 @@ impl LossRun<'_> {
     }
 
     fn judge_refusals(&mut self, findings: &Findings) -> Result<(), String> {
-        self.count("loss without a lagging survivor", u64::from(!self.has_lag));
+        self.count("loss without a lagging survivor", u64::from(self.lags.is_empty()));
         if is_whole(findings) {
             self.count("loss without a refusal", 1);
             return Ok(());
         }
 
         // What is left of a merge into a region without a replica is outdated too.
-        let has = |fate| findings.regions.iter().any(|it| it.1 == fate);
-        if has(Fate::Outdated) && !has(Fate::NoReplica) && !self.has_lag {
-            if !self.has_missed_a_range_change() {
-                return Err(format!(
-                    "a region is outdated although no survivor lags: {findings:?}"
-                ));
+        let with = |fate| findings.regions.iter().filter(move |it| it.1 == fate).map(|it| &it.0);
+        if with(Fate::NoReplica).next().is_none() {
+            let revealed = self.missed_range_changes();
+            for region in with(Fate::Outdated) {
+                if overlaps_any(region, &self.lags) {
+                    continue;
+                }
+                if !overlaps_any(region, &revealed) {
+                    return Err(format!(
+                        "a region is outdated although no survivor lags there: {findings:?}"
+                    ));
+                }
+                self.count("lag that only the repair reveals", 1);
             }
-            self.count("lag that only the repair reveals", 1);
         }
 
         self.count("loss with a refusal", 1);
@@ -597,6 +618,14 @@ impl LossRun<'_> {
         }
         Ok(())
     }
+}
+
+fn all_keys() -> Vec<Arc<Region>> {
+    vec![Arc::new(Region::first(&[]))]
+}
+
+fn overlaps_any(region: &Region, ranges: &[Arc<Region>]) -> bool {
+    ranges.iter().any(|it| it.contains(&region.start_key) || region.contains(&it.start_key))
 }
 
 fn is_whole(findings: &Findings) -> bool {

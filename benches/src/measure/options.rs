@@ -1,6 +1,7 @@
 //! The command line of `figures`. All subcommands accept the same options (and warn of those they
 //! don't need), so that both sides of a comparison can be called with the same arguments.
 
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -235,7 +236,15 @@ pub(crate) fn check_output(option: &str, path: Option<&Path>) -> Result<(), Stri
         Some(path) if path.is_dir() || !path.with_file_name(".").is_dir() => {
             Err(format!("{option} {}: expected a file in an existing directory", path.display()))
         }
-        _ => Ok(()),
+        Some(path) => {
+            let tried = match path.symlink_metadata() {
+                Ok(_) if !path.is_file() => Ok(()),
+                Ok(_) => File::options().write(true).open(path).map(drop),
+                Err(_) => File::create_new(path).and_then(|_| fs::remove_file(path)),
+            };
+            tried.map_err(|why| format!("{option} {}: {why}", path.display()))
+        }
+        None => Ok(()),
     }
 }
 

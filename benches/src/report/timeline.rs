@@ -7,7 +7,7 @@ use super::text::{markdown, rounded};
 
 const LEGEND: &str = "\
 Latencies are in ms. They count from a request's planned start, and include up to 1 ms of the client's timer.
-A system that falls behind shows a lower rate, and its latencies leave out the requests that were never sent.
+A system that falls behind shows a lower rate. The requests that were never sent count with their wait until the end.
 The second table has medians over the seconds of each kind. In a quiet second, no raftkv store saves a checkpoint
 or checks its state. The probe has the slowest of its own syncs and sleeps, so a stall that it shares may be the machine's.";
 
@@ -87,7 +87,10 @@ pub(crate) fn tables(runs: &[Run]) -> String {
         totals.push([&[run.name.clone()][..], &figures].concat());
         kinds.push(run.by_kind());
     }
-    markdown(&totals) + &markdown(&kinds) + LEGEND
+    let missed = runs.iter().filter(|run| run.total("unsent") >= 1.0).map(|run| {
+        format!("RATE MISSED in {}: {:.0} % were never sent.\n", run.name, run.total("unsent"))
+    });
+    markdown(&totals) + &markdown(&kinds) + &missed.collect::<String>() + LEGEND
 }
 
 /// Draws a panel for each run, all on the same logarithmic axis.

@@ -113,6 +113,7 @@ pub(super) fn measure(
         let late = format!("{} requests were not answered in time", driver.in_flight);
         return Err(BenchError::Unanswered(late));
     }
+    due.iter().for_each(|due| recorder.unsent(due));
     Ok(recorder.finish())
 }
 
@@ -125,7 +126,15 @@ struct Due {
 
 impl Due {
     fn next(&self) -> Instant {
-        self.begin + Duration::from_secs_f64(self.sent as f64 / self.rate)
+        self.at(self.sent)
+    }
+
+    fn at(&self, number: u64) -> Instant {
+        self.begin + Duration::from_secs_f64(number as f64 / self.rate)
+    }
+
+    fn count_before(&self, time: Instant) -> u64 {
+        ((time - self.begin).as_secs_f64() * self.rate).ceil() as u64
     }
 }
 
@@ -212,6 +221,7 @@ pub(super) struct LatencyRecorder {
     steps: Vec<u64>,
     worst: Vec<u64>,
     done: u64,
+    unsent: u64,
     errors: BTreeMap<String, u64>,
 }
 
@@ -228,6 +238,7 @@ impl LatencyRecorder {
             steps: vec![0; steps],
             worst: vec![0; steps],
             done: 0,
+            unsent: 0,
             errors: BTreeMap::new(),
         })
     }
@@ -235,12 +246,7 @@ impl LatencyRecorder {
     /// Records a result that has just arrived, for a request that was due at `intended`.
     pub(super) fn answered(&mut self, intended: Instant, now: Instant) {
         if intended >= self.start {
-            let nanos = u64::try_from((now - intended).as_nanos()).unwrap_or(u64::MAX);
-            self.latencies.saturating_record(nanos);
-            let step = ((intended - self.start).as_nanos() / STEP.as_nanos()) as usize;
-            if let Some(worst) = self.worst.get_mut(step) {
-                *worst = nanos.max(*worst);
-            }
+            self.waited(intended, now, 1);
         }
         if now >= self.start && now < self.end {
             self.done += 1;
@@ -248,6 +254,27 @@ impl LatencyRecorder {
             if let Some(count) = self.steps.get_mut(step) {
                 *count += 1;
             }
+        }
+    }
+
+    /// Records the requests that were due but never sent, with their wait until the end.
+    fn unsent(&mut self, due: &Due) {
+        let numbers = due.sent.max(due.count_before(self.start))..due.count_before(self.end);
+        self.unsent = numbers.end.saturating_sub(numbers.start);
+
+        // There may be billions, so those of a millisecond count together.
+        let stride = (due.rate / 1000.0).ceil() as u64;
+        for number in numbers.clone().step_by(stride as usize) {
+            self.waited(due.at(number), self.end, stride.min(numbers.end - number));
+        }
+    }
+
+    fn waited(&mut self, intended: Instant, until: Instant, count: u64) {
+        let nanos = u64::try_from((until - intended).as_nanos()).unwrap_or(u64::MAX);
+        self.latencies.saturating_record_n(nanos, count);
+        let step = ((intended - self.start).as_nanos() / STEP.as_nanos()) as usize;
+        if let Some(worst) = self.worst.get_mut(step) {
+            *worst = nanos.max(*worst);
         }
     }
 
@@ -263,18 +290,21 @@ impl LatencyRecorder {
     }
 
     pub(super) fn finish(self) -> Measured {
-        let LatencyRecorder { start, end, latencies, mut steps, mut worst, done, errors } = self;
+        let LatencyRecorder { start, end, latencies, mut steps, mut worst, done, unsent, errors } =
+            self;
         let seconds = (end - start).as_secs_f64();
         steps.truncate((end - start).as_nanos().div_ceil(STEP.as_nanos()) as usize);
         worst.truncate(steps.len());
 
         let at = |percent: f64| latencies.value_at_percentile(percent);
+        let curve = if latencies.is_empty() { &[][..] } else { &CURVE };
         Measured {
             seconds,
             done,
+            unsent,
             per_second: done as f64 / seconds,
-            mean: latencies.mean(),
-            percentiles: CURVE.iter().map(|&percent| (percent, at(percent))).collect(),
+            mean: (!latencies.is_empty()).then(|| latencies.mean()),
+            percentiles: curve.iter().map(|&percent| (percent, at(percent))).collect(),
             timeline: steps.iter().map(|&n| n as f64 / STEP.as_secs_f64()).collect(),
             worst,
             errors,
@@ -287,10 +317,12 @@ pub(super) struct Measured {
     pub(super) seconds: f64,
     /// Requests with a result.
     pub(super) done: u64,
+    /// Requests of an open loop that were due, but found no free client until the end.
+    pub(super) unsent: u64,
     pub(super) per_second: f64,
     /// The average in nanoseconds.
-    pub(super) mean: f64,
-    /// The latency in nanoseconds for each percentile.
+    pub(super) mean: Option<f64>,
+    /// The latency in nanoseconds for each percentile, if any was measured.
     pub(super) percentiles: Vec<(f64, u64)>,
     /// Requests per second over time.
     pub(super) timeline: Vec<f64>,
@@ -301,9 +333,13 @@ pub(super) struct Measured {
 
 impl Measured {
     /// Returns the latency at the given percentile, or the next higher one that we've recorded.
-    pub(super) fn at(&self, percent: f64) -> u64 {
-        let point = self.percentiles.iter().find(|(at, _)| *at >= percent);
-        point.map_or(0, |(_, nanos)| *nanos)
+    pub(super) fn at(&self, percent: f64) -> Option<u64> {
+        self.percentiles.iter().find(|(at, _)| *at >= percent).map(|(_, nanos)| *nanos)
+    }
+
+    /// Returns whether clearly fewer requests have succeeded than were due at this rate.
+    pub(super) fn has_missed(&self, rate: u32) -> bool {
+        (self.done + 1) as f64 <= 0.98 * f64::from(rate) * self.seconds
     }
 
     pub(super) fn failures(&self) -> u64 {
@@ -426,7 +462,7 @@ mod tests {
     fn an_open_loop_counts_the_wait_before_sending() {
         let mut port = Delayed::new(Duration::from_millis(20));
         let measured = port.measure(&mut clients(), Some(1000.0));
-        assert!(measured.at(100.0) > 40_000_000, "{measured:?}");
+        assert!(measured.at(100.0) > Some(40_000_000), "{measured:?}");
     }
 
     #[test]
@@ -446,11 +482,32 @@ mod tests {
             recorder.answered(ms(n), ms(100));
         }
         let measured = recorder.finish();
-        let near = |nanos: u64, millis: u64| nanos.abs_diff(millis * 1_000_000) < 1_000_000;
+        let near =
+            |nanos: Option<u64>, ms: u64| nanos.unwrap().abs_diff(ms * 1_000_000) < 1_000_000;
         assert!(near(measured.at(50.0), 50), "{measured:?}");
         assert!(near(measured.at(99.0), 99), "{measured:?}");
         assert_eq!(measured.timeline[..3], [0.0, 1000.0, 0.0]);
         assert_eq!(measured.worst[..2], [100_000_000, 0]);
+    }
+
+    #[test]
+    fn requests_that_a_frozen_store_holds_back_count_with_their_wait() {
+        let begin = Instant::now();
+        let (start, second) = (begin + Duration::from_secs(1), Duration::from_secs(1));
+        let empty = LatencyRecorder::new(start, second).unwrap().finish();
+        assert_eq!((empty.at(50.0), empty.mean), (None, None));
+
+        // It freezes during the warm-up, 300 ms before the end, or never.
+        for (sent, unsent) in [(5_000, 10_000), (17_000, 3_000), (20_000, 0)] {
+            let due = Due { begin, rate: 10_000.0, sent };
+            let mut recorder = LatencyRecorder::new(start, second).unwrap();
+            (0..sent).for_each(|number| recorder.answered(due.at(number), due.at(number)));
+            recorder.unsent(&due);
+
+            let measured = recorder.finish();
+            assert_eq!((measured.unsent, measured.has_missed(10_000)), (unsent, unsent > 0));
+            assert_eq!(measured.at(100.0).unwrap() / 10_000_000, unsent / 100, "{measured:?}");
+        }
     }
 
     #[test]
@@ -466,6 +523,6 @@ mod tests {
         let measured = recorder.finish();
         assert_eq!((measured.done, measured.failures()), (2, 1));
         assert_eq!(measured.timeline, [20.0, 0.0]);
-        assert!(measured.at(100.0) > 390_000_000, "the latency of a late answer counts");
+        assert!(measured.at(100.0) > Some(390_000_000), "the latency of a late answer counts");
     }
 }

@@ -276,6 +276,7 @@ pub(crate) struct BenchExtras {
 }
 
 pub(crate) fn run_with(options: &BenchOptions, extras: &BenchExtras) -> Result<(), BenchError> {
+    options.json.iter().chain(&options.html).try_for_each(|path| check_writable(path))?;
     let report = match &options.addr[..] {
         [] => in_process(options, extras)?,
         addresses => elsewhere(options, addresses, extras)?,
@@ -290,6 +291,18 @@ pub(crate) fn run_with(options: &BenchOptions, extras: &BenchExtras) -> Result<(
         0 => Ok(()),
         lost => Err(BenchError::Missing(lost)),
     }
+}
+
+/// Fails before a run is wasted. Leaves earlier results as they are, and no empty file.
+fn check_writable(path: &Path) -> Result<(), BenchError> {
+    let tried = match fs::metadata(path) {
+        // The reader of a pipe would take this for the end of the results.
+        Ok(found) if !found.is_file() && !found.is_dir() => Ok(()),
+        Ok(_) => fs::File::options().write(true).open(path).map(drop),
+        Err(_) if path.is_symlink() => Ok(()),
+        Err(_) => fs::File::create_new(path).and_then(|_| fs::remove_file(path)),
+    };
+    tried.map_err(|source| BenchError::File { path: path.to_owned(), source })
 }
 
 fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), BenchError> {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::bench::driver::{Measured, STEP};
-use crate::bench::report::{BenchReport, COLUMNS, Point, time};
+use crate::bench::report::{BenchReport, COLUMNS, Point, latency};
 
 const STYLE: &str = "
 :root { color-scheme: light dark; --grid: #8884; }
@@ -46,6 +46,9 @@ impl BenchReport {
         if !self.verdict.wrong.is_empty() {
             let line = escape(&self.verdict_line());
             let _ = writeln!(page, "<p class=\"warning\">{line}</p>");
+        }
+        for line in self.missed_lines() {
+            let _ = writeln!(page, "<p class=\"warning\">{}</p>", escape(&line));
         }
         let note = escape(self.sync());
         let rates = Axis { label: "requests/s", scale: Scale::Linear, ticks: None };
@@ -116,7 +119,9 @@ impl BenchReport {
     }
 
     fn latency(&self) -> Chart {
-        let lines = |(percent, name)| self.lines(name, move |m| m.at(percent) as f64 / 1e3);
+        // A logarithmic axis leaves out 0.
+        let lines =
+            |(percent, name)| self.lines(name, move |m| m.at(percent).unwrap_or(0) as f64 / 1e3);
         let mut series: Vec<Series> = COLUMNS.into_iter().flat_map(lines).collect();
         if let Some(floor) = self.floor {
             let at = floor.sync as f64 / 1e3;
@@ -175,7 +180,7 @@ impl BenchReport {
             let _ = write!(page, "<tr><td>{clients}</td><td>{payload}</td>");
             let _ = write!(page, "<td>{:.0}</td>", measured.per_second);
             for (percent, _) in COLUMNS {
-                let _ = write!(page, "<td>{}</td>", time(measured.at(percent)));
+                let _ = write!(page, "<td>{}</td>", latency(measured, percent));
             }
             let (failed, sync) = (measured.failures(), escape(self.sync()));
             let _ = writeln!(page, "<td>{failed}</td><td>{sync}</td></tr>");

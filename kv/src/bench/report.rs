@@ -1,6 +1,7 @@
 //! Prints the results as a table or as JSON.
 
 use std::fmt::Write as _;
+use std::num::NonZero;
 
 use serde_json::{Value, json};
 
@@ -72,6 +73,18 @@ impl BenchReport {
         }
     }
 
+    /// Returns a sentence for each point that has missed the rate.
+    pub(super) fn missed_lines(&self) -> impl Iterator<Item = String> {
+        self.points.iter().filter_map(|Point { clients, payload, measured }| {
+            let rate = self.options.rate.filter(|rate| measured.has_missed(*rate))?;
+            Some(format!(
+                "RATE MISSED with {clients} clients and {payload} B: {:.0} of {rate} requests/s succeeded. \
+                 {} were never sent, and count with their wait until the end",
+                measured.per_second, measured.unsent
+            ))
+        })
+    }
+
     pub(super) fn table(&self) -> String {
         let mut text = format!("raftkv bench {}\n", self.title());
         for (name, value) in self.environment.rows() {
@@ -87,7 +100,7 @@ impl BenchReport {
             let (rate, bytes) = (measured.per_second, f64::from(*payload) * measured.per_second);
             let _ = write!(text, "{clients:>8} {payload:>8} {rate:>11.0} {:>9.2}", bytes / 1e6);
             for (percent, _) in COLUMNS {
-                let _ = write!(text, " {:>9}", time(measured.at(percent)));
+                let _ = write!(text, " {:>9}", latency(measured, percent));
             }
             let _ = writeln!(text, " {:>7}  {}", measured.failures(), self.sync());
         }
@@ -96,6 +109,7 @@ impl BenchReport {
                 let _ = writeln!(text, "{clients} clients, {count} times: {why}");
             }
         }
+        text.extend(self.missed_lines().map(|line| line + "\n"));
         let _ = writeln!(text, "\nverified: {}", self.verdict_line());
         for wrong in self.verdict.wrong.iter().take(10) {
             let _ = writeln!(text, "  {wrong}");
@@ -155,16 +169,22 @@ impl BenchReport {
             "payload_bytes": payload,
             "sync": self.sync(),
             "requests": measured.done,
+            "requests_unsent": measured.unsent,
+            "rate_missed": self.options.rate.map(|rate| measured.has_missed(rate)),
             "seconds": measured.seconds,
             "requests_per_s": measured.per_second,
             "latency_mean_ns": measured.mean,
             "latency_ns": curve.map(|(at, ns)| json!({ "percent": at, "ns": ns })).collect::<Vec<_>>(),
             "timeline_step_s": STEP.as_secs_f64(),
             "timeline_per_s": measured.timeline,
-            "timeline_worst_ns": measured.worst,
+            "timeline_worst_ns": measured.worst.iter().map(|ns| NonZero::new(*ns)).collect::<Vec<_>>(),
             "errors": measured.errors,
         })
     }
+}
+
+pub(super) fn latency(measured: &Measured, percent: f64) -> String {
+    measured.at(percent).map_or("-".to_owned(), time)
 }
 
 pub(super) fn time(nanos: u64) -> String {

@@ -115,6 +115,20 @@ fn check_open_loop() -> u64 {
 }
 
 #[test]
+fn a_missed_rate_is_named_and_a_bad_path_is_refused_first() {
+    let dir = TempDir::new().unwrap();
+    let (code, table, errors) = bench(dir.path(), &["--clients", "1", "--rate", "100000000"]);
+    assert_eq!(code, Some(0), "{errors}");
+    assert!(table.contains("RATE MISSED") && !table.contains(" 0 ns"), "{table}");
+
+    // A run would complain about the address instead.
+    let args = ["put", "--addr", "127.0.0.1:1", "--json", "a.json", "--html", "missing/a.html"];
+    let (code, _, errors) = bench(dir.path(), &args);
+    assert!(code == Some(1) && errors.contains("missing/a.html"), "{errors}");
+    assert!(!dir.path().join("a.json").exists());
+}
+
+#[test]
 fn running_stores_are_measured_and_cleaned_up() {
     let dir = TempDir::new().unwrap();
     let cluster = LocalCluster::start(&dir.path().join("data"), 1, Sync::Always, |_| {});

@@ -85,7 +85,7 @@ async fn run(
     // SAFETY: it only takes numbers. The child has not been waited for, so the id is still its own.
     unsafe { libc::kill(servers.processes.children[at].id() as i32, signal) };
     for task in tasks {
-        task.await.expect("a client does not panic");
+        _ = task.await.expect("a client does not panic");
     }
 
     // An outage that outlasts the load must not look short.

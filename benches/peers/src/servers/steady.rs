@@ -1,7 +1,8 @@
 //! `servers --rate`: an open loop that runs unbroken through a cluster's checkpoints.
 //!
 //! The requests are planned at equal distances, and dealt out to the clients in turn. A client that
-//! has fallen behind sends its due requests as one pipeline. `report/timeline.rs` reads the output.
+//! has fallen behind sends its due requests as one pipeline. Those that it has yet to send at the end
+//! count with their wait so far. `report/timeline.rs` reads the output.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -30,6 +31,7 @@ const WATCH_PAUSE: Duration = Duration::from_millis(100);
 struct Second {
     /// Of the requests that were planned for it.
     latencies: Lat,
+    unsent: u64,
     /// The probe's slowest sync, and the most that it overslept.
     sync: Duration,
     sleep: Duration,
@@ -64,7 +66,7 @@ pub(super) async fn run(
     value: Bytes,
     time: Duration,
 ) -> (String, Vec<Figure>) {
-    let (mut lines, mut checkpoints) = (Vec::new(), 0);
+    let (mut lines, mut checkpoints, mut unsent, mut planned) = (Vec::new(), 0, 0, 0);
     let latencies = async {
         let seconds;
         (seconds, checkpoints) = load(servers, clients, requests, rate, value, time).await;
@@ -76,11 +78,22 @@ pub(super) async fn run(
             let work = Vec::from_iter(second.work).join(",");
             lines.push(format!("second\t{p99}\t{worst}\t{sync}\t{sleep}\t{work}"));
             all.extend(second.latencies);
+            unsent += second.unsent;
         }
+        planned = all.count();
         all
     };
 
     let mut figures = measure(servers, latencies).await;
+    let sent_share = (planned - unsent) as f64 / planned as f64;
+    for figure in &mut figures {
+        match figure.metric {
+            "ops_per_s" => figure.value *= sent_share,
+            "server_cpu" => figure.value /= sent_share,
+            _ => {}
+        }
+    }
+    figures.push(fig("unsent", 100.0 * (1.0 - sent_share), "%"));
     figures.push(fig("checkpoints", checkpoints as f64, "count"));
     (lines.join("\n"), figures)
 }
@@ -114,8 +127,15 @@ async fn load(
         timeline.is_over.store(true, Relaxed);
         checkpoints
     });
+    let end = Instant::now();
     for task in tasks {
-        task.await.expect("a client does not panic");
+        let rest = task.await.expect("a client does not panic");
+        for at in rest.take_while(|at| *at < end) {
+            timeline.note(at, |second| {
+                second.latencies.push(end - at);
+                second.unsent += 1;
+            });
+        }
     }
 
     let seconds = std::mem::take(&mut *timeline.seconds.lock().unwrap());
@@ -123,7 +143,7 @@ async fn load(
 }
 
 /// Plans `rate` writes per second from `start` on, and sends each for whose time `goes_on` returns
-/// true. `note` gets that time and the outcome.
+/// true. `note` gets that time and the outcome. Each task returns the times of its further writes.
 pub(super) fn send_at_rate(
     clients: Vec<Client>,
     requests: Requests,
@@ -131,7 +151,7 @@ pub(super) fn send_at_rate(
     value: Bytes,
     goes_on: impl Fn(Instant) -> bool + Clone + Send + 'static,
     note: impl Fn(Instant, &Asked<()>) + Clone + Send + 'static,
-) -> Vec<JoinHandle<()>> {
+) -> Vec<JoinHandle<impl Iterator<Item = Instant>>> {
     let count = clients.len();
     let ask = |(first, mut client): (usize, Client)| {
         let (goes_on, note, value) = (goes_on.clone(), note.clone(), value.clone());
@@ -152,6 +172,7 @@ pub(super) fn send_at_rate(
                 let outcome = client.try_set(&names, &value).await;
                 due.iter().for_each(|number| note(planned(number), &outcome));
             }
+            numbers.map(move |number| planned(&number))
         })
     };
     clients.into_iter().enumerate().map(ask).collect()

@@ -190,6 +190,12 @@ impl Client {
         for run in runs {
             all.extend(run.arrivals.clone().into_iter().flatten().map(|planned| run.now - planned));
         }
+        if let unsent @ 1.. = all.len() - answered {
+            eprintln!(
+                "warning: a rate was missed: {unsent} of {} writes were never sent",
+                all.len()
+            );
+        }
         all.sort_unstable();
 
         let at = |share: f64| micros(all[((all.len() - 1) as f64 * share).round() as usize]);
@@ -285,5 +291,14 @@ mod tests {
         client.advance(IN_FLIGHT_MAX, client.start + 4 * SECOND);
         assert!(client.is_done());
         assert_eq!(Client::readings(&[client])[0], ("writes_per_s", 1024.0, "1/s"));
+    }
+
+    #[test]
+    fn writes_that_a_frozen_leader_holds_back_count_with_their_wait() {
+        let mut client = Client::timed(Load::Rate(100_000), SECOND);
+        client.take_due();
+        client.advance(1, client.start);
+        client.advance(0, client.start + 3 * SECOND);
+        assert!(Client::readings(&[client])[1].1 > 2e6);
     }
 }

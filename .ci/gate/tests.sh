@@ -6,6 +6,7 @@ tests() {
     # No build may compete with the tests of real processes.
     wait
     noting_skips 'NOT INSTALLED: .*' cargo test --quiet
+    cargo test --quiet --test tidy the_solutions_apply -- --ignored
 }
 
 long_tests() {

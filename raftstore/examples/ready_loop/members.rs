@@ -8,6 +8,58 @@ fn has_four_voters(group: &Group) -> bool {
     group.servers.iter().all(|server| server.raw.membership().is_voter(NEW))
 }
 
+/// Calls `add_voter` on all servers before each tick.
+fn keep_adding(group: &mut Group, ticks: u32) -> Fallible {
+    for _ in 0..ticks {
+        for server in &mut group.servers {
+            server.raw.tick();
+            server.add_voter(NEW);
+            server.handle_ready(&mut group.network)?;
+        }
+        std::mem::take(&mut group.network).into_iter().try_for_each(|it| group.deliver(it))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_change_that_a_new_leader_refuses_is_proposed_again() -> Fallible {
+    let disks = [0, 1, 2, 3].map(SimDisk::new);
+    let start = || Group::start(disks.each_ref().map(SimDisk::mount));
+    let mut group = start()?;
+    let leader = group.settle()?;
+    group.servers[leader].propose("line", channel().0);
+    group.settle()?;
+    drop(group);
+
+    // After a restart, a leader has yet to apply its log when it gets the first call.
+    let mut group = start()?;
+    keep_adding(&mut group, 200)?;
+    assert!(
+        has_four_voters(&group),
+        "n4 doesn't become a voter. A new leader replaces a change with a no-op, so do you ask again?"
+    );
+    Ok(())
+}
+
+#[test]
+fn the_next_leader_carries_on() -> Fallible {
+    let disks = [0, 1, 2, 3].map(SimDisk::new);
+    let mut group = Group::start(disks.each_ref().map(SimDisk::mount))?;
+    let old = group.settle()?;
+    group.servers[old].add_voter(NEW);
+    group.settle()?;
+
+    group.cut_off = Some(old);
+    keep_adding(&mut group, 200)?;
+    group.cut_off = None;
+    keep_adding(&mut group, 200)?;
+    assert!(
+        has_four_voters(&group),
+        "n4 doesn't become or stay a voter. Does the next step only depend on what Raft knows?"
+    );
+    Ok(())
+}
+
 #[test]
 fn a_server_only_votes_once_it_has_caught_up() -> Fallible {
     let disks = [0, 1, 2, 3].map(SimDisk::new);
@@ -15,7 +67,8 @@ fn a_server_only_votes_once_it_has_caught_up() -> Fallible {
     group.add_lines(2, &mut added)?;
 
     for cut_off in [Some(3), None] {
-        assert!(!group.servers[0].raw.membership().is_voter(NEW), "n4 votes, but has no lines");
+        let is_voter = group.servers[0].raw.membership().is_voter(NEW);
+        assert!(!is_voter, "n4 votes, but has no lines. Do you wait for its `matched`?");
         group.cut_off = cut_off;
         for _ in 0..10 {
             group.servers.iter_mut().for_each(|server| server.add_voter(NEW));
@@ -27,7 +80,7 @@ fn a_server_only_votes_once_it_has_caught_up() -> Fallible {
 }
 
 #[test]
-fn a_server_joins_in_spite_of_faults() -> Fallible {
+fn under_random_faults_a_server_joins() -> Fallible {
     for seed in 0..100 {
         // Depending on the seed, the new server needs a snapshot or only entries.
         let mut faulty = FaultyGroup::start::<4>(seed)?;

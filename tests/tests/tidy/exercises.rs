@@ -39,6 +39,7 @@ fn side(hunk: &str, sign: char) -> String {
 }
 
 #[test]
+#[ignore = "fails once a reader has solved an exercise, so only the gate runs it"]
 fn the_solutions_apply() {
     let tests = &solved(&["reads", "members"])[&format!("{EXAMPLE}/tests.rs")];
     assert!(tests.contains("mod reads;") && tests.contains("mod members;"));

@@ -58,6 +58,8 @@ pub const CASES: &[Case] = &[
     case("lost_append", 4, Draft::lost_append),
     case("old_requests", 8, Draft::old_requests),
     case("shortened_log", 8, Draft::shortened_log),
+    case("leads_again", 8, Draft::leads_again),
+    case("campaigns_again", 8, Draft::campaigns_again),
     case("long_run", SCALES, Draft::long_run),
     case("long_tail", SCALES, Draft::long_tail),
     case("many_refusals", SCALES, Draft::many_refusals),
@@ -436,6 +438,35 @@ impl Draft {
 
         self.restart_all();
         self.add([Step::Hurry(old), Step::WaitMessages(6), Step::RepeatMessages(follower, 0..50)]);
+    }
+
+    /// Lets a node lead again without a restart, after its log was overwritten. What it remembers
+    /// from its first term says that a follower has entries which that follower has never seen.
+    fn leads_again(&mut self) {
+        self.plan.nodes = 5;
+        let nodes = self.shuffled();
+        let (old, absent, others) = (nodes[0], nodes[1], &nodes[2..]);
+        self.add([Step::Hurry(old), Step::Serve, group(old, &[absent])]);
+        self.add([Step::Tail(12), Step::Wait(100), Step::Serve]);
+        self.add([Step::Partition(vec![absent]), Step::Wait(100), Step::Serve]);
+
+        // A node that remembers a leader may refuse to vote.
+        self.add([Step::Wait(50)]);
+        self.restart(others);
+        self.add([Step::Hurry(old), Step::Wait(30)]);
+        self.add([group(old, &others[..1]), Step::Write(vec![old]), Step::WaitDone]);
+    }
+
+    /// Gives a candidate one vote in each of two terms. Its first voter wins the second of them.
+    fn campaigns_again(&mut self) {
+        self.plan.nodes = 5;
+        let nodes = self.shuffled();
+        let (candidate, rival) = (nodes[0], nodes[1]);
+        for voter in [rival, nodes[2]] {
+            self.add([group(candidate, &[voter]), Step::Hurry(candidate), Step::WaitMessages(2)]);
+        }
+        self.add([Step::Hurry(rival), Step::Wait(10), Step::Write(vec![rival]), Step::WaitDone]);
+        self.add([Step::Write(vec![candidate]), group(candidate, &nodes[2..4]), Step::WaitDone]);
     }
 
     /// Has a voter install its new leader's snapshot, before a rival asks for the same vote.

@@ -1,12 +1,12 @@
 //! Picks the few messages and answers that a report shows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_record::Trigger;
 
-use super::Node;
 use super::trace::Event;
 use super::world::World;
+use super::{Node, RoleKind};
 
 const EXCHANGES_MAX: usize = 3;
 
@@ -47,6 +47,36 @@ pub(super) fn last_message<N: Node>(world: &World<N>, end: usize) -> Option<Last
         message.sent_at / 1000,
     );
     Some(LastMessage { event, sentence, text: format!("{:?}", message.message) })
+}
+
+/// Lists the votes for each leader of the term in which the last step before `end` has ended. We
+/// don't know a node's messages, so a vote is any of the kind that a candidate got just before it won.
+pub(super) fn votes<N: Node>(world: &World<N>, end: usize) -> Vec<String> {
+    let trace = &world.trace;
+    let steps = trace.events[..end].iter().filter_map(|(time, event)| match event {
+        Event::Step { node, status: Some(status), .. } => Some((*time, *node, status, event)),
+        _ => None,
+    });
+    let term = steps.clone().next_back().map(|it| it.2.term);
+
+    // What each candidate has received so far.
+    let (mut candidates, mut lines) = (BTreeMap::<u64, Vec<_>>::new(), Vec::new());
+    for (time, node, status, event) in steps.filter(|it| Some(it.2.term) == term) {
+        if let Some(got) = candidates.get_mut(&node) {
+            got.extend(received(event).map(|number| (time / 1000, &trace.messages[number])));
+        }
+        if status.role == RoleKind::Candidate {
+            candidates.entry(node).or_default();
+        } else if let Some(got) = candidates.remove(&node)
+            && status.role == RoleKind::Leader
+        {
+            let kind = got.last().map(|(_, it)| trace.kind(it));
+            for (time, it) in got.iter().filter(|(_, it)| Some(trace.kind(it)) == kind) {
+                lines.push(format!("  at {time} ms, n{} to n{node}: {:?}", it.from, it.message));
+            }
+        }
+    }
+    lines
 }
 
 /// Describes the last requests between nodes, each with its reply, since a livelock repeats them.

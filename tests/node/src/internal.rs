@@ -1,6 +1,7 @@
 //! For `raftcheck`, whose nodes are programs. Anything here may change with any release.
 
 pub use crate::cases::{CASES, Case, SAME_RUN};
+pub use crate::costs::Costs;
 pub use crate::suite::parse_seeds;
 pub use crate::traffic::ENDLESS;
 pub use crate::trial::{REPETITION, Setup, Trial};

@@ -18,6 +18,8 @@ pub struct Io<N: Node> {
     rng: Rng,
     log_limit: Option<u64>,
     pub(super) disk: Disk,
+    /// The calls of [`Io::sync`], for the costs.
+    pub(super) syncs: usize,
     pub(super) sent: Vec<(u64, N::Message)>,
     pub(super) replies: Vec<(u64, Answer)>,
     pub(super) outage: Option<Outage>,
@@ -58,6 +60,7 @@ impl<N: Node> Io<N> {
             rng,
             log_limit,
             disk,
+            syncs: 0,
             sent,
             replies,
             outage,
@@ -139,6 +142,7 @@ impl<N: Node> Io<N> {
 
     /// Makes all earlier changes of this one file durable.
     pub fn sync(&mut self, file: &str) {
+        self.syncs += 1;
         match &mut self.outage {
             Some(Outage::BeforeSync(0)) => self.cut_power(),
             Some(Outage::BeforeSync(left)) => *left -= 1,

@@ -72,6 +72,7 @@ mod cases;
 mod clients;
 mod clues;
 mod cluster;
+mod costs;
 mod disk;
 #[doc(hidden)]
 pub mod internal;

@@ -1,6 +1,7 @@
 //! Explains a failed run in a few lines, and writes its page.
 
 use super::clues;
+use super::safety::ELECTION;
 use super::trace::Event;
 use super::traffic::ENDLESS;
 use super::world::World;
@@ -49,6 +50,10 @@ pub(super) fn report<N: Node>(
     if let Some(it) = &message {
         lines.push(format!("message: {}:", it.sentence));
         lines.push(clip(format!("  {}", it.text)));
+    }
+    if broken.promise == ELECTION {
+        lines.push("votes that the two leaders got as candidates in that term:".to_owned());
+        lines.extend(shorten(clues::votes(world, end), FAULTS_MAX, "more").into_iter().map(clip));
     }
     if [PROGRESS, STABILITY, AGREEMENT].contains(&broken.promise) {
         lines.extend(world.ids().into_iter().map(|id| describe(world, id)));

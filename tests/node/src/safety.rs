@@ -9,6 +9,8 @@ use raft::{Index, RoleKind, Term};
 
 use super::{Broken, Checked};
 
+pub(super) const ELECTION: &str = "Election Safety (§5.2)";
+
 /// A node's state in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
@@ -116,7 +118,7 @@ impl Safety {
         if let Some(other) = self.leaders.insert(term, id).filter(|other| *other != id) {
             let how =
                 format!("n{id} becomes leader of term {term}, which n{other} has already won");
-            return Err(Broken::new("Election Safety (§5.2)", how));
+            return Err(Broken::new(ELECTION, how));
         }
 
         // Late votes can elect a leader of an old term, which needn't have later entries.

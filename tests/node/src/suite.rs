@@ -1,12 +1,13 @@
 //! Runs a test for its seeds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
 
 use super::Node;
 use super::cases::{CASES, Case, SAME_RUN};
+use super::costs::Costs;
 use super::trial::{Setup, Trial};
 use super::watch::Watch;
 
@@ -35,9 +36,9 @@ macro_rules! suite {
             persist_concurrent_unreliable_2b persist_partition_2b persist_partition_unreliable_2b
             deposed_leader figure_8 figure_8_unreliable rival_candidates acknowledged_writes
             returning_leader old_replies old_read_replies old_forwarded_reads vote_in_known_term
-            losing_candidate replaced_entries lost_append old_requests shortened_log long_run
-            long_tail many_refusals many_terms churn one_node two_nodes four_nodes
-            few_messages_while_idle stable_leader same_seed_same_run
+            losing_candidate replaced_entries lost_append old_requests shortened_log leads_again
+            campaigns_again long_run long_tail many_refusals many_terms churn one_node two_nodes
+            four_nodes few_messages_while_idle stable_leader same_seed_same_run
         }
     };
     ($node:ty, snapshots) => {
@@ -68,7 +69,29 @@ pub fn check<N: Node>(test: &str) -> Result<(), String> {
     let watch = Watch::default();
     let watched = watch.clone();
     let ran = watch.run(move || run(case, chosen, setup, watched));
-    ran.unwrap_or_else(|hang| Err(hang.report(&how_to_repeat(case, hang.seed, setup))))
+    let ran = ran.unwrap_or_else(|hang| Err(hang.report(&how_to_repeat(case, hang.seed, setup))));
+
+    if completes_suite::<N>(case, ran.is_ok()) {
+        let (measure, watched): (fn(_, &Watch) -> _, _) = (Costs::watched::<N>, watch.clone());
+        if let Ok(Some(costs)) = watch.run(move || measure(setup, &watched)) {
+            let _ = writeln!(std::io::stderr(), "\n{costs}");
+        }
+    }
+    ran
+}
+
+/// Notes a verdict. Returns whether it is the last one that a node needs to pass `suite!(N)`.
+fn completes_suite<N>(case: &Case, has_passed: bool) -> bool {
+    static VERDICTS: Mutex<BTreeMap<&str, BTreeMap<&str, bool>>> = Mutex::new(BTreeMap::new());
+    let mut all = VERDICTS.lock().expect("no holder panics");
+    let verdicts = all.entry(std::any::type_name::<N>()).or_default();
+
+    // A library that isn't deterministic skips one test.
+    let is_needed = |it: &&Case| !it.needs_snapshots() && it.name != SAME_RUN;
+    verdicts.insert(case.name, has_passed).is_none()
+        && is_needed(&case)
+        && verdicts.values().all(|has_passed| *has_passed)
+        && CASES.iter().filter(is_needed).all(|it| verdicts.contains_key(it.name))
 }
 
 fn run_seeds<N: Node>(

@@ -77,7 +77,13 @@ pub(crate) fn run(
             break;
         }
     }
-    schedule.into_inner().finish()
+
+    let code = schedule.into_inner().finish();
+    // With a new process for each start, this would take longer than a few tests.
+    if code == 0 && !subject.is_fresh {
+        Judge::new(subject).costs().iter().for_each(|costs| print(&costs.to_string()));
+    }
+    code
 }
 
 /// Judges seeds until none is left. `ended` is notified after each.

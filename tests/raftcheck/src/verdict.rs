@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use raftkv_node::internal::{Case, HANG, REPETITION, SAME_RUN, Setup, Trial};
+use raftkv_node::internal::{Case, Costs, HANG, REPETITION, SAME_RUN, Setup, Trial};
 
 use crate::piped::{Abandoned, Piped, Pool};
 use crate::process::{KILLED, PROTOCOL, Program, TIMEOUT_SECS};
@@ -132,6 +132,11 @@ impl Judge<'_> {
             let cause = if repeats { GLOBAL } else { RANDOM };
             Ok(failed(first, Evidence::Differs(Box::new(second), cause)))
         }
+    }
+
+    /// Returns `None` if anything goes wrong, since the costs never change the verdict.
+    pub(crate) fn costs(&self) -> Option<Costs> {
+        self.usual.lend(None, || Costs::of::<Piped>(self.subject.setup)).ok()?
     }
 
     /// Runs a seed. The machine can stall or kill any process, so that only counts the second time.

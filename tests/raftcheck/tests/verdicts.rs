@@ -147,7 +147,7 @@ fn the_example_passes_with_files_of_any_bytes() {
             r#"self.commit = 0; assert not self.term or io.files["é"] == bytes(range(256))"#,
         ],
     ];
-    let words = ["2 passed, 0 failed", "not checked: snapshots"];
+    let words = ["2 passed, 0 failed", "not checked: snapshots", "ticks per failover"];
     assert_python(&changes, &["persist_one", "same_seed", "2c", "--seeds", "0..2"], 0, &words);
 }
 
@@ -155,11 +155,24 @@ fn the_example_passes_with_files_of_any_bytes() {
 fn a_mistake_is_shrunk_and_an_exception_has_its_line() {
     let forgets = [["json.dumps([term, voted_for])", "json.dumps([term, None])"]];
     let words = ["Election Safety", "power loss", "raftcheck rival_candidates --seeds ", "page: "];
-    assert_python(&forgets, &["rival", "--jobs", "1"], 1, &words);
+    if let Some(said) = assert_python(&forgets, &["rival", "--jobs", "1"], 1, &words) {
+        let (_, votes) = said.split_once("as candidates in that term:\n").expect("the votes");
+        let voter =
+            |line: &str| line.split(' ').find(|word| word.starts_with('n')).map(String::from);
+        let voters: Vec<_> = votes.lines().take_while(|it| *it != "faults:").map(voter).collect();
+        assert!((1..voters.len()).any(|at| voters[..at].contains(&voters[at])), "{votes}");
+    }
 
     let raises = [[r#"self.role = "leader""#, "1 / 0"]];
     let words = ["fails in `receive`", "in become_leader", "ZeroDivisionError", "faults: none"];
     assert_python(&raises, &["persist_one", "--jobs", "1"], 1, &words);
+}
+
+#[test]
+fn a_leader_that_keeps_its_match_index_fails() {
+    let kept = r#"{**dict.fromkeys(self.io.peers, 0), **getattr(self, "matched", {})}"#;
+    let keeps = [["dict.fromkeys(self.io.peers, 0)", kept]];
+    assert_python(&keeps, &["leads_again", "--jobs", "1"], 1, &["FAILED leads_again"]);
 }
 
 #[test]

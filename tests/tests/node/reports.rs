@@ -6,6 +6,7 @@ use std::panic::{UnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::node::{Answer, Cluster, Io, Node, Op, Request, RoleKind, Status, check};
+use raftkv_node::internal::{Costs, Setup};
 
 use crate::example::{Message, Raft};
 
@@ -243,4 +244,21 @@ fn mistakes_in_a_script_are_refused() {
     refuses(|it| it.partition(&[1, 2], &[2]), "on both sides");
     refuses(|it| it.start_server(1), "already running");
     refuses(|it| it.must_put("a b", "v"), "white space");
+}
+
+#[test]
+fn the_costs_of_the_example_are_those_that_the_suite_and_the_manual_show() {
+    let setup = Setup {
+        election_ticks: Raft::ELECTION_TICKS,
+        trusts_clocks: false,
+        has_disk: true,
+        ignores_status: false,
+        keeps_to_course: false,
+    };
+    let table = Costs::of::<Raft>(setup).expect("it passes").to_string();
+    for row in table.lines().skip(1) {
+        let mut figures = row.split_whitespace().rev();
+        assert_eq!(figures.next(), figures.next(), "update `EXAMPLE` in costs.rs:\n{table}");
+    }
+    assert!(include_str!("../../../docs/testing/own-raft.md").contains(&table), "{table}");
 }

@@ -21,6 +21,7 @@ named![
     resignation,
     steady_leader,
     first_guess,
+    second_guess,
     first_entry
 ];
 
@@ -253,6 +254,30 @@ fn first_guess() {
     ensure!(matched == 0, "n1 starts with matchIndex {matched} for n3, whose log is empty");
     // The end of the log may be taken before or after the leader's own first entry.
     ensure!(matches!(next, 5 | 6), "n1 has won with four entries, but its nextIndex is {next}");
+    group.put(1, "x");
+}
+
+fn second_guess() {
+    let mut group = Group::new(5);
+    group.elect(1);
+    say("n1 gets six more entries to n2 alone.");
+    group.isolate([3, 4, 5]);
+    (0..6).for_each(|_| _ = group.propose(1, "tail"));
+    group.deliver_all();
+
+    say("n3 wins, and replaces them on n1. Then n1 wins again, without a restart.");
+    group.heal();
+    group.isolate([1, 2]);
+    group.elect(3);
+    group.heal();
+    group.isolate([2]);
+    group.catch_up(3);
+    group.win(1);
+
+    let raft::Progress { matched, next, .. } = group.node(1).progress(2);
+    ensure!(matched == 0, "n1 starts with matchIndex {matched} for n2, as in its earlier term");
+    ensure!(matches!(next, 3 | 4), "n1 has won with two entries, but its nextIndex is {next}");
+    group.heal();
     group.put(1, "x");
 }
 

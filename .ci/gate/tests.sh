@@ -6,7 +6,8 @@ tests() {
     # No build may compete with the tests of real processes.
     wait
     noting_skips 'NOT INSTALLED: .*' cargo test --quiet
-    cargo test --quiet --test tidy the_solutions_apply -- --ignored
+    # These are no tests, since they fail once a reader has solved an exercise.
+    git apply --check raftstore/examples/ready_loop/{reads,members}.patch
 }
 
 long_tests() {

@@ -13,7 +13,7 @@ add N KEY AMOUNT         Adds to a number, and answers with the sum.
 session N                Opens a session. A write in it has `session=2 sequence=1`.
 campaign N               Starts an election on store N.
 transfer N               Hands the leadership to store N.
-kill N                   Crashes the process of store N.
+kill N                   Crashes the process of store N. The others wait for their election timeouts.
 power-off N              Cuts its power. What isn't synced is lost, except with `unsynced=kept`.
 start N                  Starts it again from its disk.
 slow-disk N TIME         Delays each of its syncs.

@@ -1,4 +1,6 @@
 //! Checks the solutions to the tour's exercises, which are patches for the example `ready_loop`.
+//!
+//! They don't apply once a reader has solved an exercise, so plain `cargo test` must not try them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,13 +38,6 @@ fn solved(exercises: &[&str]) -> BTreeMap<String, String> {
 fn side(hunk: &str, sign: char) -> String {
     let lines = hunk.lines().skip(1).filter_map(|line| line.strip_prefix([' ', sign]));
     lines.flat_map(|line| [line, "\n"]).collect()
-}
-
-#[test]
-#[ignore = "fails once a reader has solved an exercise, so only the gate runs it"]
-fn the_solutions_apply() {
-    let tests = &solved(&["reads", "members"])[&format!("{EXAMPLE}/tests.rs")];
-    assert!(tests.contains("mod reads;") && tests.contains("mod members;"));
 }
 
 /// A package of its own spares us the dependencies of all other tests of `raftstore`.

@@ -7,9 +7,9 @@
 //! short batches at the state's latest pace. A slow network or disk thus doesn't shrink it, and after
 //! a pause of the state, it opens again within a few round trips.
 //!
-//! **Under overload**, each free place would go to a command that has no time left. So once one has
-//! timed out here although answers kept coming, only those wait that should get a place with half of
-//! their time to spare. It doesn't begin earlier, because a burst or a pause may well end in time.
+//! **Under overload**, each free place would go to a command that has no time left. So once that
+//! happens although answers kept coming, only those wait that should get a place with time to
+//! spare. It doesn't begin earlier, because a burst or a pause may well end in time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -168,7 +168,7 @@ impl<T> Window<T> {
         }
         self.watch_overload(now);
 
-        let (mut late, mut ahead) = (Vec::new(), self.in_flight);
+        let (mut late, mut ahead) = (Vec::new(), self.in_flight / 2);
         if self.excess.is_zero() {
             let count = self.waiting.partition_point(|(deadline, _)| *deadline <= now);
             late.extend(self.waiting.drain(..count).map(|(_, command)| command));
@@ -230,15 +230,17 @@ impl<T> Window<T> {
             };
         }
 
-        let has_timed_out = self.waiting.front().is_some_and(|(deadline, _)| *deadline <= now);
-        if has_timed_out && pace.time >= self.timeout / 2 {
+        // Half of the commands in flight may be nearly done.
+        let answer_at = now + pace.cost().mul_f64(self.in_flight as f64 / 2.0);
+        let is_late = self.waiting.front().is_some_and(|(deadline, _)| *deadline <= answer_at);
+        if is_late && pace.time >= self.timeout / 2 {
             self.excess = self.excess.max(self.timeout / 8);
         }
     }
 
-    /// Returns whether a command with this time `left` keeps half a timeout, even at half the pace.
+    /// Returns whether a command with this time `left` keeps a quarter of a timeout, even at half the pace.
     fn fits(&self, ahead: usize, left: Duration) -> bool {
-        self.pace.cost().mul_f64(2.0 * ahead as f64) + self.timeout / 2 <= left
+        self.pace.cost().mul_f64(2.0 * ahead as f64) + self.timeout / 4 <= left
     }
 
     fn len(&self) -> usize {

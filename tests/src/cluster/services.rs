@@ -114,14 +114,16 @@ impl KvServices {
         let keys: Vec<Bytes> = work.ops.iter().filter_map(Op::key).cloned().collect();
         let newest = keys.iter().filter_map(|key| self.writers.lock().get(key).copied()).max();
 
-        let (services, own) = (Arc::clone(self), work.version);
+        let (services, own, is_lock) = (Arc::clone(self), work.version, work.is_lock);
         KvCallback::new(move |answer| {
-            if let Some(newest) = newest.filter(|newest| answer.is_ok() && *newest > own) {
+            // A region that has been merged away may still answer that a lock is outdated.
+            let is_served = answer.as_ref().is_ok_and(|it| !is_lock || ticket_in(it).is_some());
+            if let Some(newest) = newest.filter(|newest| is_served && *newest > own) {
                 let what =
                     format!("it serves {keys:?} in version {own}, after version {newest} has");
                 services.report(store, broken("a key has one region", region, &what));
             }
-            for key in keys.into_iter().filter(|_| answer.is_ok()) {
+            for key in keys.into_iter().filter(|_| is_served) {
                 let mut writers = services.writers.lock();
                 let version = writers.entry(key).or_default();
                 *version = own.max(*version);
@@ -178,6 +180,7 @@ struct Work {
     ops: Vec<Op>,
     /// The version of the region in which they are valid.
     version: u64,
+    is_lock: bool,
 }
 
 impl Work {
@@ -191,7 +194,8 @@ impl Work {
         };
 
         // A lock has its version from the router, which may know more or less than the leader.
-        Ok(Work { ops, version: lock_version(body).unwrap_or(epoch.version) })
+        let locked = lock_version(body);
+        Ok(Work { ops, version: locked.unwrap_or(epoch.version), is_lock: locked.is_some() })
     }
 }
 
@@ -349,7 +353,7 @@ mod tests {
 
         let ops = vec![Op::add("n", 1)];
         let request = Request::new(ops.clone()).encode().expect("it is short");
-        assert_eq!(work(&request), Some(Work { ops, version: 3 }));
+        assert_eq!(work(&request), Some(Work { ops, version: 3, is_lock: false }));
         assert_eq!(work(&request[..request.len() - 1]), None);
         for kind in 0..=u8::MAX {
             assert_eq!(work(&[kind]), None, "{kind}");

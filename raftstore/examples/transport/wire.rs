@@ -1,7 +1,7 @@
 //! A transport of your own, with the handshake that keeps out a store which has lost its data.
 //!
-//! Its stores share a process. Over a network, send each `Hello` with `frame::encode_hello` when a
-//! connection opens, and the sender's `Claim::durable` with each packet. `tests/replica.rs` runs this.
+//! Its stores share a process and trust each other, and it sends no snapshots. The trait `Transport`
+//! lists the steps for a network. `tests/replica.rs` runs this.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -205,6 +205,8 @@ impl<'a> Driver<'a> {
 
 /// Of the timeline.
 pub(super) const STEP: Duration = Duration::from_millis(100);
+/// A store that answers this soon after the end has kept up with its rate.
+const GRACE: Duration = Duration::from_secs(1);
 /// Significant digits of latencies.
 const DIGITS: u8 = 3;
 const HOUR_NANOS: u64 = 3_600_000_000_000;
@@ -221,6 +223,10 @@ pub(super) struct LatencyRecorder {
     steps: Vec<u64>,
     worst: Vec<u64>,
     done: u64,
+    /// Of the requests that were due in the measured time: all, those that succeeded by
+    /// [`GRACE`] after it, and those that were never sent. A closed loop has none due.
+    due: u64,
+    served: u64,
     unsent: u64,
     errors: BTreeMap<String, u64>,
 }
@@ -238,6 +244,8 @@ impl LatencyRecorder {
             steps: vec![0; steps],
             worst: vec![0; steps],
             done: 0,
+            due: 0,
+            served: 0,
             unsent: 0,
             errors: BTreeMap::new(),
         })
@@ -247,6 +255,7 @@ impl LatencyRecorder {
     pub(super) fn answered(&mut self, intended: Instant, now: Instant) {
         if intended >= self.start {
             self.waited(intended, now, 1);
+            self.served += u64::from(now < self.end + GRACE);
         }
         if now >= self.start && now < self.end {
             self.done += 1;
@@ -259,8 +268,9 @@ impl LatencyRecorder {
 
     /// Records the requests that were due but never sent, with their wait until the end.
     fn unsent(&mut self, due: &Due) {
-        let numbers = due.sent.max(due.count_before(self.start))..due.count_before(self.end);
-        self.unsent = numbers.end.saturating_sub(numbers.start);
+        let [first, end] = [self.start, self.end].map(|time| due.count_before(time));
+        let numbers = due.sent.max(first)..end;
+        (self.due, self.unsent) = (end.saturating_sub(first), end.saturating_sub(numbers.start));
 
         // There may be billions, so those of a millisecond count together.
         let stride = (due.rate / 1000.0).ceil() as u64;
@@ -290,7 +300,8 @@ impl LatencyRecorder {
     }
 
     pub(super) fn finish(self) -> Measured {
-        let LatencyRecorder { start, end, latencies, mut steps, mut worst, done, unsent, errors } =
+        let has_missed_rate = (self.served + 1) as f64 <= 0.98 * self.due as f64;
+        let LatencyRecorder { start, end, latencies, mut steps, mut worst, done, errors, .. } =
             self;
         let seconds = (end - start).as_secs_f64();
         steps.truncate((end - start).as_nanos().div_ceil(STEP.as_nanos()) as usize);
@@ -301,7 +312,8 @@ impl LatencyRecorder {
         Measured {
             seconds,
             done,
-            unsent,
+            unsent: self.unsent,
+            has_missed_rate,
             per_second: done as f64 / seconds,
             mean: (!latencies.is_empty()).then(|| latencies.mean()),
             percentiles: curve.iter().map(|&percent| (percent, at(percent))).collect(),
@@ -319,6 +331,7 @@ pub(super) struct Measured {
     pub(super) done: u64,
     /// Requests of an open loop that were due, but found no free client until the end.
     pub(super) unsent: u64,
+    pub(super) has_missed_rate: bool,
     pub(super) per_second: f64,
     /// The average in nanoseconds.
     pub(super) mean: Option<f64>,
@@ -335,11 +348,6 @@ impl Measured {
     /// Returns the latency at the given percentile, or the next higher one that we've recorded.
     pub(super) fn at(&self, percent: f64) -> Option<u64> {
         self.percentiles.iter().find(|(at, _)| *at >= percent).map(|(_, nanos)| *nanos)
-    }
-
-    /// Returns whether clearly fewer requests have succeeded than were due at this rate.
-    pub(super) fn has_missed(&self, rate: u32) -> bool {
-        (self.done + 1) as f64 <= 0.98 * f64::from(rate) * self.seconds
     }
 
     pub(super) fn failures(&self) -> u64 {
@@ -505,7 +513,7 @@ mod tests {
             recorder.unsent(&due);
 
             let measured = recorder.finish();
-            assert_eq!((measured.unsent, measured.has_missed(10_000)), (unsent, unsent > 0));
+            assert_eq!((measured.unsent, measured.has_missed_rate), (unsent, unsent > 0));
             assert_eq!(measured.at(100.0).unwrap() / 10_000_000, unsent / 100, "{measured:?}");
         }
     }

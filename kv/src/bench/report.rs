@@ -76,7 +76,7 @@ impl BenchReport {
     /// Returns a sentence for each point that has missed the rate.
     pub(super) fn missed_lines(&self) -> impl Iterator<Item = String> {
         self.points.iter().filter_map(|Point { clients, payload, measured }| {
-            let rate = self.options.rate.filter(|rate| measured.has_missed(*rate))?;
+            let rate = self.options.rate.filter(|_| measured.has_missed_rate)?;
             Some(format!(
                 "RATE MISSED with {clients} clients and {payload} B: {:.0} of {rate} requests/s succeeded. \
                  {} were never sent, and count with their wait until the end",
@@ -170,7 +170,7 @@ impl BenchReport {
             "sync": self.sync(),
             "requests": measured.done,
             "requests_unsent": measured.unsent,
-            "rate_missed": self.options.rate.map(|rate| measured.has_missed(rate)),
+            "rate_missed": measured.has_missed_rate,
             "seconds": measured.seconds,
             "requests_per_s": measured.per_second,
             "latency_mean_ns": measured.mean,

@@ -455,6 +455,8 @@ impl Draft {
         self.restart(others);
         self.add([Step::Hurry(old), Step::Wait(30)]);
         self.add([group(old, &others[..1]), Step::Write(vec![old]), Step::WaitDone]);
+        self.add([Step::Wait(300), Step::Write(others[1..].to_vec()), Step::Write(vec![absent])]);
+        self.add([Step::Wait(30)]);
     }
 
     /// Gives a candidate one vote in each of two terms. Its first voter wins the second of them.

@@ -25,20 +25,23 @@ const EXAMPLE: Costs = Costs([8.8, 5.4, 10.7, 1.0]);
 pub struct Costs([f64; 4]);
 
 impl Costs {
-    /// Measures a node that limits the time of its calls by itself. Returns `None` if a run fails.
+    pub(super) const UNKNOWN: Costs = Costs([f64::NAN; 4]);
+
+    /// Measures a node that limits the time of its calls by itself.
     #[must_use]
-    pub fn of<N: Node>(setup: Setup) -> Option<Costs> {
+    pub fn of<N: Node>(setup: Setup) -> Costs {
         Costs::watched::<N>(setup, &Watch::default())
     }
 
-    pub(super) fn watched<N: Node>(setup: Setup, watch: &Watch) -> Option<Costs> {
+    pub(super) fn watched<N: Node>(setup: Setup, watch: &Watch) -> Costs {
         let mut means = [0.0; 4];
         for seed in 0..SEEDS {
             let mut world = World::<N>::new(NODES, seed.into(), None, setup, watch.clone());
-            let costs = [world.writes().ok()?, world.failover().ok()??].concat();
+            let costs = world.writes().and_then(|writes| Ok([writes, world.failover()?].concat()));
+            let Ok(costs) = costs else { return Costs::UNKNOWN };
             means.iter_mut().zip(costs).for_each(|(mean, cost)| *mean += cost / f64::from(SEEDS));
         }
-        Some(Costs(means))
+        Costs(means)
     }
 }
 
@@ -75,8 +78,9 @@ impl<N: Node> World<N> {
     }
 
     /// Cuts off the leader, and returns the ticks and terms until another node has done a write.
-    fn failover(&mut self) -> Checked<Option<[f64; 2]>> {
-        let Some(leader) = self.leader_among(&self.ids()) else { return Ok(None) };
+    /// One that takes too long counts with what it has cost so far.
+    fn failover(&mut self) -> Checked<[f64; 2]> {
+        let Some(leader) = self.leader_among(&self.ids()) else { return Ok([f64::NAN; 2]) };
         let others = self.others(&[leader]);
         let term = |world: &Self| {
             let statuses = world.statuses().filter(|(id, _)| *id != leader);
@@ -86,16 +90,13 @@ impl<N: Node> World<N> {
         self.partition(&[leader], &others);
 
         // We ask all nodes on each tick, so that no client's pause between its retries counts.
-        while self.now < began + self.patience() {
+        while self.clients.done == done && self.now < began + self.patience() {
             for &id in &others {
                 let call = self.clients.begin(Op::Delete { key: key(0) }, Retries::Never);
                 self.ask(id, call)?;
             }
-            if self.run(TICK, |world| world.clients.done > done)? {
-                let ticks = (self.now - began) as f64 / TICK as f64;
-                return Ok(Some([ticks, term(self) - first_term]));
-            }
+            self.run(TICK, |world| world.clients.done > done)?;
         }
-        Ok(None)
+        Ok([(self.now - began) as f64 / TICK as f64, term(self) - first_term])
     }
 }

@@ -73,9 +73,8 @@ pub fn check<N: Node>(test: &str) -> Result<(), String> {
 
     if completes_suite::<N>(case, ran.is_ok()) {
         let (measure, watched): (fn(_, &Watch) -> _, _) = (Costs::watched::<N>, watch.clone());
-        if let Ok(Some(costs)) = watch.run(move || measure(setup, &watched)) {
-            let _ = writeln!(std::io::stderr(), "\n{costs}");
-        }
+        let costs = watch.run(move || measure(setup, &watched)).unwrap_or(Costs::UNKNOWN);
+        let _ = writeln!(std::io::stderr(), "\n{costs}");
     }
     ran
 }

@@ -134,9 +134,9 @@ impl Judge<'_> {
         }
     }
 
-    /// Returns `None` if anything goes wrong, since the costs never change the verdict.
+    /// Returns `None` if the machine can't start the processes, which doesn't change the verdict.
     pub(crate) fn costs(&self) -> Option<Costs> {
-        self.usual.lend(None, || Costs::of::<Piped>(self.subject.setup)).ok()?
+        self.usual.lend(None, || Costs::of::<Piped>(self.subject.setup)).ok()
     }
 
     /// Runs a seed. The machine can stall or kill any process, so that only counts the second time.

@@ -255,7 +255,7 @@ fn the_costs_of_the_example_are_those_that_the_suite_and_the_manual_show() {
         ignores_status: false,
         keeps_to_course: false,
     };
-    let table = Costs::of::<Raft>(setup).expect("it passes").to_string();
+    let table = Costs::of::<Raft>(setup).to_string();
     for row in table.lines().skip(1) {
         let mut figures = row.split_whitespace().rev();
         assert_eq!(figures.next(), figures.next(), "update `EXAMPLE` in costs.rs:\n{table}");

@@ -230,8 +230,8 @@ impl<T> Window<T> {
             };
         }
 
-        // Half of the commands in flight may be nearly done.
-        let answer_at = now + pace.cost().mul_f64(self.in_flight as f64 / 2.0);
+        // Between one and two batches are ahead of the next command.
+        let answer_at = now + self.timeout * 3 / 2 / BATCH;
         let is_late = self.waiting.front().is_some_and(|(deadline, _)| *deadline <= answer_at);
         if is_late && pace.time >= self.timeout / 2 {
             self.excess = self.excess.max(self.timeout / 8);

@@ -60,6 +60,7 @@ pub const CASES: &[Case] = &[
     case("shortened_log", 8, Draft::shortened_log),
     case("leads_again", 8, Draft::leads_again),
     case("campaigns_again", 8, Draft::campaigns_again),
+    case("voter_campaigns", 8, Draft::voter_campaigns),
     case("long_run", SCALES, Draft::long_run),
     case("long_tail", SCALES, Draft::long_tail),
     case("many_refusals", SCALES, Draft::many_refusals),
@@ -469,6 +470,18 @@ impl Draft {
         }
         self.add([Step::Hurry(rival), Step::Wait(10), Step::Write(vec![rival]), Step::WaitDone]);
         self.add([Step::Write(vec![candidate]), group(candidate, &nodes[2..4]), Step::WaitDone]);
+    }
+
+    /// Lets a former leader and its voter campaign in the same term. The third node only hears the voter.
+    fn voter_campaigns(&mut self) {
+        self.plan.nodes = 3;
+        let nodes = self.shuffled();
+        let (old, voter, third) = (nodes[0], nodes[1], nodes[2]);
+        self.add([Step::Hurry(old), Step::Serve, Step::Wait(20)]);
+        self.restart_all();
+
+        self.add([Step::Cut { from: old, to: third }, Step::Hurry(old), Step::Hurry(voter)]);
+        self.add([Step::WaitMessages(6), Step::Write(vec![old, voter])]);
     }
 
     /// Has a voter install its new leader's snapshot, before a rival asks for the same vote.

@@ -37,8 +37,8 @@ macro_rules! suite {
             deposed_leader figure_8 figure_8_unreliable rival_candidates acknowledged_writes
             returning_leader old_replies old_read_replies old_forwarded_reads vote_in_known_term
             losing_candidate replaced_entries lost_append old_requests shortened_log leads_again
-            campaigns_again long_run long_tail many_refusals many_terms churn one_node two_nodes
-            four_nodes few_messages_while_idle stable_leader same_seed_same_run
+            campaigns_again voter_campaigns long_run long_tail many_refusals many_terms churn
+            one_node two_nodes four_nodes few_messages_while_idle stable_leader same_seed_same_run
         }
     };
     ($node:ty, snapshots) => {

@@ -260,5 +260,6 @@ fn the_costs_of_the_example_are_those_that_the_suite_and_the_manual_show() {
         let mut figures = row.split_whitespace().rev();
         assert_eq!(figures.next(), figures.next(), "update `EXAMPLE` in costs.rs:\n{table}");
     }
-    assert!(include_str!("../../../docs/testing/own-raft.md").contains(&table), "{table}");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/testing/own-raft.md");
+    assert!(std::fs::read_to_string(manual).expect("it exists").contains(&table), "{table}");
 }

@@ -20,7 +20,7 @@ const NAMES: [&str; 4] =
 /// Those of `figure_2.rs`. A test keeps them up to date.
 const EXAMPLE: Costs = Costs([8.8, 5.4, 10.7, 1.0]);
 
-/// The mean for each of [`NAMES`], or NaN if it is unknown.
+/// The mean of each figure, or NaN if it is unknown.
 #[derive(Clone, Copy, Debug)]
 pub struct Costs([f64; 4]);
 

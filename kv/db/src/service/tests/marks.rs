@@ -85,6 +85,12 @@ fn only_a_success_with_this_stores_mark_is_the_outcome() {
 
     // The leader may propose the same bytes again, as it does after a lock has refused them.
     scene.apply_in(TERM, entry(Epoch { version: EPOCH.version - 1, ..EPOCH }, &body));
+    // That refusal came before the execution, and this one comes from it.
+    let mut refused = Vec::new();
+    Mark { origin: ME, id, term: TERM }.put(&mut refused);
+    let expired = crate::command::Session::Command { id: 7, sequence: 1 };
+    refused.extend(Request::from(Op::add("n", 1)).within(expired).encode().unwrap());
+    scene.apply(&refused.into());
     scene.service.context.forwarder.tick();
     assert!(answer.try_recv().is_err() && scene.is_quiet());
 

@@ -14,11 +14,14 @@ const NODES: u64 = 5;
 const SEEDS: u32 = 20;
 const WRITES: u32 = 10;
 
+/// A failover is given up after this many election timeouts.
+const TIMEOUTS_MAX: u64 = 10;
+
 const NAMES: [&str; 4] =
     ["messages per write", "syncs per write", "ticks per failover", "terms per failover"];
 
 /// Those of `figure_2.rs`. A test keeps them up to date.
-const EXAMPLE: Costs = Costs([8.8, 5.4, 10.7, 1.0]);
+const EXAMPLE: Costs = Costs([8.8, 5.4, 11.3, 1.1]);
 
 /// The mean of each figure, or NaN if it is unknown.
 #[derive(Clone, Copy, Debug)]
@@ -89,9 +92,13 @@ impl<N: Node> World<N> {
         let (began, first_term, done) = (self.now, term(self), self.clients.done);
         self.partition(&[leader], &others);
 
+        // The clocks tick in step, since their phases would otherwise make up for a constant timeout.
         // We ask all nodes on each tick, so that no client's pause between its retries counts.
-        while self.clients.done == done && self.now < began + self.patience() {
+        let end = began + TIMEOUTS_MAX * self.setup.timeout();
+        others.iter().for_each(|id| self.host_mut(*id).stalled_until = end);
+        while self.clients.done == done && self.now < end {
             for &id in &others {
+                self.tick(id)?;
                 let call = self.clients.begin(Op::Delete { key: key(0) }, Retries::Never);
                 self.ask(id, call)?;
             }

@@ -169,6 +169,16 @@ fn a_mistake_is_shrunk_and_an_exception_has_its_line() {
 }
 
 #[test]
+fn a_constant_election_timeout_passes_but_costs_many_terms() {
+    let random = "self.io.random.randrange(self.ELECTION_TICKS // 2, self.ELECTION_TICKS)";
+    let Some(said) = assert_python(&[[random, "10"]], &["one_node"], 0, &[]) else { return };
+    let (_, row) = said.split_once("terms per failover").expect("the costs");
+    let terms: f64 =
+        row.split_whitespace().next().and_then(|it| it.parse().ok()).expect("a figure");
+    assert!(terms > 5.0, "{said}");
+}
+
+#[test]
 fn a_leader_that_keeps_its_match_index_fails() {
     let kept = r#"{**dict.fromkeys(self.io.peers, 0), **getattr(self, "matched", {})}"#;
     let keeps = [["dict.fromkeys(self.io.peers, 0)", kept]];

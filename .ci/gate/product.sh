@@ -79,7 +79,7 @@ manual() {
 releases() {
     local release
     if [ ! -d ../shared/releases ]; then
-        skip "no data of past releases in ../shared/releases"
+        echo "This is an extra check. To enable it, put the archives of past releases and their check.py in ../shared/releases."
         return
     fi
     build_release

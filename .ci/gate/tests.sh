@@ -61,11 +61,11 @@ grader() {
 
 conformance() {
     if [ -d ../shared/conformance ]; then
-        "$target/debug/conformance" ../shared/conformance
+        program conformance ../shared/conformance
     elif [ -d ../etcd-raft ]; then
-        "$target/debug/conformance" ../etcd-raft/{,quorum/,confchange/}testdata
+        program conformance ../etcd-raft/{,quorum/,confchange/}testdata
     else
-        skip "to enable this, run: git clone https://github.com/etcd-io/raft ../etcd-raft"
+        echo "This is an extra check. To enable it, run: git clone https://github.com/etcd-io/raft ../etcd-raft"
     fi
 }
 

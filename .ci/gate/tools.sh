@@ -18,8 +18,10 @@
 # - `licences`, which checks the licences and sources of the workspace's dependencies: `cargo-deny` or `micromamba`
 # - `workflow`: `actionlint` or `micromamba`
 # - `crashes`, in part: the right to mount a tmpfs; without it, the tests leave out their full and read-only disks too
-# - `conformance`: a checkout of etcd's raft beside this one
-# - `releases`: whole data directories of past releases. These aren't in the repository, so a plain clone skips this step
+#
+# Two extra checks only run if their folder is there. A release doesn't need them, so they never count as skipped:
+# - `conformance`: a checkout of etcd's raft in `../etcd-raft`, or its test scripts in `../shared/conformance`
+# - `releases`: whole data directories of past releases, with the program that checks them, in `../shared/releases`
 
 tools=$(realpath -m "$target/tools")
 # The tests find redis-py here. Python itself must leave no files among the sources.

@@ -14,6 +14,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crossbeam::channel::{Receiver, Sender, unbounded};
+
 use crate::machine::Refusal;
 
 /// Two batches of one command are the least that keeps the state busy.
@@ -54,8 +56,22 @@ pub(super) struct Window<T> {
     /// Why the commands in flight fail, if they do.
     refusal: Option<Refusal>,
     ticked_at: Duration,
+    ends: (Sender<End>, Receiver<End>),
     /// Only one thread lets commands go at a time, so that they keep their order.
     pub(super) is_filling: bool,
+}
+
+/// The place of a command in flight. It reports back through a channel, which is read once per
+/// batch, since a lock for each answer would hold up the threads that submit commands.
+pub(super) struct Place {
+    round: u64,
+    ends: Sender<End>,
+}
+
+struct End {
+    round: u64,
+    is_answered: bool,
+    refusal: Option<Refusal>,
 }
 
 /// How fast answers come while commands wait for them.
@@ -86,6 +102,7 @@ impl<T> Window<T> {
             excess: Duration::ZERO,
             refusal: None,
             ticked_at: Duration::ZERO,
+            ends: unbounded(),
             is_filling: false,
         }
     }
@@ -103,8 +120,8 @@ impl<T> Window<T> {
         Ok(())
     }
 
-    /// Returns the next command if it has a place, with its deadline and the round for [`Window::end`].
-    pub(super) fn next(&mut self, now: Duration) -> Option<(T, Duration, u64)> {
+    /// Returns the next command and its deadline, if it has a place.
+    pub(super) fn next(&mut self, now: Duration) -> Option<(T, Duration, Place)> {
         // Half of the window commits while the state works on the other half.
         let places = match self.batch_began {
             None => self.places / 2,
@@ -115,18 +132,20 @@ impl<T> Window<T> {
         let (deadline, command) = self.waiting.pop_front_if(|(due, _)| has_place && now <= *due)?;
 
         self.in_flight += 1;
-        Some((command, deadline, self.round))
+        Some((command, deadline, Place { round: self.round, ends: self.ends.0.clone() }))
     }
 
-    /// Frees the place of a command. A `refusal` explains those of the waiting commands too.
-    pub(super) fn end(&mut self, round: u64, is_answered: bool, refusal: Option<Refusal>) {
-        // A window that isn't needed doesn't grow, since later commands may cost far more.
-        if is_answered && self.len() >= self.places / 4 {
-            self.places = (self.places + PLACES_PER_ANSWER).min(self.places_max);
+    /// Frees the places of the commands that have ended.
+    pub(super) fn free_places(&mut self) {
+        while let Ok(End { round, is_answered, refusal }) = self.ends.1.try_recv() {
+            // A window that isn't needed doesn't grow, since later commands may cost far more.
+            if is_answered && self.len() >= self.places / 4 {
+                self.places = (self.places + PLACES_PER_ANSWER).min(self.places_max);
+            }
+            self.in_flight -= usize::from(round == self.round);
+            self.pace.recent += u32::from(is_answered);
+            self.refusal = refusal.or(self.refusal.take().filter(|_| !is_answered));
         }
-        self.in_flight -= usize::from(round == self.round);
-        self.pace.recent += u32::from(is_answered);
-        self.refusal = refusal.or(self.refusal.take().filter(|_| !is_answered));
     }
 
     pub(super) fn begin_batch(&mut self, now: Duration) {
@@ -154,6 +173,7 @@ impl<T> Window<T> {
 
     /// Returns the commands that can't be served in time, and the reason.
     pub(super) fn tick(&mut self, now: Duration) -> (Vec<T>, Refusal) {
+        self.free_places();
         if self.halves_at <= now {
             self.places = (self.places / 2).max(self.places.min(PLACES_FIRST));
             self.work = (self.work.0 / 2, self.work.1 / 2);
@@ -249,6 +269,14 @@ impl<T> Window<T> {
 
     fn refusal(&self) -> Refusal {
         self.refusal.clone().unwrap_or(Refusal::Busy)
+    }
+}
+
+impl Place {
+    /// Gives the place back. A `refusal` explains those of the waiting commands too.
+    pub(super) fn end(self, is_answered: bool, refusal: Option<Refusal>) {
+        // The window is gone once the service has stopped.
+        let _ = self.ends.send(End { round: self.round, is_answered, refusal });
     }
 }
 

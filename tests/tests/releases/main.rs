@@ -10,6 +10,7 @@ mod batches;
 mod damaged;
 mod endings;
 mod examples;
+mod kinds;
 mod recovered;
 mod regions;
 mod repaired;
@@ -33,8 +34,26 @@ fn copy(fixture: &str, to: &dyn Disk) {
         fs::read_dir(&from).unwrap().map(|file| file.unwrap().file_name()).collect();
     names.sort();
     for name in names {
-        disk::replace(to, name.to_str().unwrap(), &fs::read(from.join(&name)).unwrap()).unwrap();
+        let content = fs::read(from.join(&name)).unwrap();
+        let name = name.to_str().unwrap();
+        match name.strip_suffix(".packed") {
+            Some(name) => disk::replace(to, name, &expand(&content)).unwrap(),
+            None => disk::replace(to, name, &content).unwrap(),
+        }
     }
+}
+
+/// Returns the original bytes of a `.packed` file, which is a list of runs. Each has a length and
+/// a count in four little-endian bytes each, and then the bytes to repeat.
+fn expand(mut packed: &[u8]) -> Vec<u8> {
+    let mut content = Vec::new();
+    while !packed.is_empty() {
+        let [len, count] =
+            [0, 4].map(|at| u32::from_le_bytes(packed[at..at + 4].try_into().unwrap()) as usize);
+        content.extend_from_slice(&packed[8..8 + len].repeat(count));
+        packed = &packed[8 + len..];
+    }
+    content
 }
 
 fn simulated(fixture: &str) -> SimDisk {

@@ -121,6 +121,8 @@ impl<S: State> Replica<S> {
     /// completed before the call. Commands have to wait while `look` runs, so clone the state for
     /// lengthy computations. Returns an error if there's no leader for ten seconds, or if this
     /// store has stopped. If `look` panics, so does this call, and the store keeps running.
+    ///
+    /// Inside `look`, a blocking call to this replica fails at once with [`ReplicaError::Invalid`].
     pub fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&S) -> T + Send + 'static,

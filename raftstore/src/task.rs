@@ -10,6 +10,7 @@ use crossbeam::sync::{Parker, Unparker};
 
 thread_local! {
     static IS_STORE_THREAD: Cell<bool> = const { Cell::new(false) };
+    static RUNNING_MACHINE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// While this exists, its thread works for a store. A store that stops waits for such threads, so
@@ -31,6 +32,28 @@ impl StoreThread {
 impl Drop for StoreThread {
     fn drop(&mut self) {
         IS_STORE_THREAD.set(self.was_marked);
+    }
+}
+
+/// While this exists, its thread runs the state machine with a given number. That machine can't
+/// answer a request meanwhile, so the thread must not wait for one.
+pub(crate) struct MachineThread {
+    before: Option<u64>,
+}
+
+impl MachineThread {
+    pub(crate) fn mark(machine: u64) -> MachineThread {
+        MachineThread { before: RUNNING_MACHINE.replace(Some(machine)) }
+    }
+
+    pub(crate) fn is_current(machine: u64) -> bool {
+        RUNNING_MACHINE.get() == Some(machine)
+    }
+}
+
+impl Drop for MachineThread {
+    fn drop(&mut self) {
+        RUNNING_MACHINE.set(self.before);
     }
 }
 

@@ -50,7 +50,10 @@ impl<const V: u32> State for Words<V> {
     }
 
     fn load(saved: &mut dyn Read) -> io::Result<Self> {
-        let words = io::read_to_string(saved)?.lines().map(str::to_owned).collect();
+        let words: BTreeSet<_> = io::read_to_string(saved)?.lines().map(str::to_owned).collect();
+        if words.contains("unloadable") {
+            return Err(io::Error::other("too short"));
+        }
         Ok(Words { words, durable_index: 0 })
     }
 
@@ -138,6 +141,31 @@ fn warnings() -> String {
     _ = log::set_logger(&WARNINGS);
     log::set_max_level(log::LevelFilter::Warn);
     WARNINGS.0.lock().clone()
+}
+
+#[test]
+fn a_read_that_waits_for_its_own_store_is_told_so_but_may_call_another() {
+    let sites = [Site::new(), Site::new()];
+    let [own, other] = sites.each_ref().map(|site| Arc::new(site.open::<0>(1, 1)));
+    let same = Arc::clone(&own);
+    let look = move |_: &Words| {
+        fails(same.propose("inside"), "would wait for its own store");
+        fails(same.read_stale(|_| ()), "would wait for its own store");
+        other.propose("inside")
+    };
+
+    assert_eq!(own.read(look), Ok(Ok(())));
+    own.propose("after").expect("the store goes on");
+    assert_eq!(own.read(|it| it.words.len()), Ok(1));
+}
+
+#[test]
+fn an_error_of_load_names_the_step_and_the_file() {
+    let site = Site::new();
+    let state = Words::<0> { words: ["unloadable".to_owned()].into(), durable_index: 0 };
+    drop(site.store(1).state(state).open(1, founders(1)).expect("it saves the state"));
+    let why = "`load` has failed on the file `state` in the data directory: too short";
+    fails(site.store::<0>(1).resume(), why);
 }
 
 #[test]

@@ -126,7 +126,13 @@ impl<S: State> Image<S> {
             let part = FilePart { file: &*file, at, end };
             let mut saved = Filling(BufReader::with_capacity(PIECE_BYTES, part));
             let restored = guard("load", || state.load_at(last.index, &mut saved));
-            Arc::new(restored.map_err(io::Error::other)??)
+            let restored = restored.map_err(io::Error::other).flatten().map_err(|error| {
+                let why = format!(
+                    "`load` has failed on the file `{STATE_FILE}` in the data directory: {error}"
+                );
+                io::Error::new(error.kind(), why)
+            })?;
+            Arc::new(restored)
         };
         Ok(Image { view: StateView { last, region: Arc::new(region), state }, version })
     }

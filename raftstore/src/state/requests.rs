@@ -24,12 +24,16 @@ use super::{Freshness, Look, ReplicaError, State, StateMachine, StateView};
 use crate::forward::Host;
 use crate::ids::RegionId;
 use crate::machine::{Callback, Refusal, Unknown};
+use crate::task::MachineThread;
 
 /// A store with this many commands and reads in flight refuses further futures.
 pub const IN_FLIGHT_MAX: usize = 16 << 10;
 
 /// A store whose commands in flight have this many bytes refuses further futures.
 pub const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+
+const WAITS_FOR_ITSELF: &str = "a blocking call inside the closure of a read, `apply` or a waker would wait \
+    for its own store. Make it afterwards, or use `propose_async` or `read_async`";
 
 /// How a request is awaited.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,6 +45,8 @@ pub(crate) enum Caller {
 
 pub(super) struct Requests<S: State> {
     host: Arc<dyn Host<StateMachine<S>>>,
+    /// The number of the store's state machine.
+    machine: u64,
     timeout: Duration,
     /// The last entry that the log had at the start.
     replays_to: Index,
@@ -94,11 +100,15 @@ trait Fail: Send + Sync {
 }
 
 impl<S: State> Requests<S> {
-    pub(super) fn new(host: Arc<dyn Host<StateMachine<S>>>, timeout: Duration) -> Arc<Requests<S>> {
+    pub(super) fn new(
+        host: Arc<dyn Host<StateMachine<S>>>,
+        machine: u64,
+        timeout: Duration,
+    ) -> Arc<Requests<S>> {
         let (entries, parked) = (BTreeMap::new(), Vec::new());
         let table = Table { entries, bytes: 0, last_number: 0, parked, is_stopped: false };
         let replays_to = host.status(RegionId::FIRST).map_or(0, |status| status.last);
-        Arc::new(Requests { host, timeout, replays_to, table: Mutex::new(table) })
+        Arc::new(Requests { host, machine, timeout, replays_to, table: Mutex::new(table) })
     }
 
     /// Returns the future of a command, and calls `submit` unless the command is refused.
@@ -164,6 +174,9 @@ impl<S: State> Requests<S> {
         let entry = Entry { kind, slot: Arc::clone(&slot) as Arc<_> };
         let admitted = match self.host.why_stopped() {
             Some(why) => Err(ReplicaError::Stopped(why)),
+            None if caller == Caller::Thread && MachineThread::is_current(self.machine) => {
+                Err(ReplicaError::Invalid(WAITS_FOR_ITSELF.to_owned()))
+            }
             None => self.table.lock().admit(caller, deadline, entry).map_err(ReplicaError::Refused),
         };
 

@@ -63,6 +63,7 @@ mod leaders;
 pub(crate) mod lifecycle;
 mod log_writer;
 pub(crate) mod loop_state;
+mod members;
 pub mod metrics;
 mod monitor;
 mod pacing;

@@ -10,6 +10,7 @@ use log::Level;
 use super::control::{Input, Taken};
 use super::handle::NodeInner;
 use super::leaders::LeaderWatch;
+use super::members::MemberWatch;
 use super::{NodeConfig, NodeResult};
 use crate::applier::Task;
 use crate::machine::Machine;
@@ -21,13 +22,15 @@ pub(super) struct Monitor<M: Machine> {
     node: Arc<NodeInner<M>>,
     tick: Duration,
     leaders: LeaderWatch,
+    members: MemberWatch,
     is_disk_stalled: bool,
 }
 
 impl<M: Machine> Monitor<M> {
     pub(super) fn new(config: &NodeConfig, node: Arc<NodeInner<M>>) -> Monitor<M> {
         let leaders = LeaderWatch::new(node.store, config.tick, config.store.election_ticks);
-        Monitor { node, tick: config.tick, leaders, is_disk_stalled: false }
+        let members = MemberWatch::default();
+        Monitor { node, tick: config.tick, leaders, members, is_disk_stalled: false }
     }
 
     /// Tells the store how the disk and the state machine are doing, and warns of a slow machine.
@@ -117,7 +120,7 @@ impl<M: Machine> Monitor<M> {
         }
     }
 
-    /// Updates what other threads can see, and logs if a region has lost its leader.
+    /// Updates what other threads can see, and logs if a region has lost its leader or has other members.
     pub(super) fn publish(&mut self, store: &mut Store<M>) {
         let mut published = self.node.published.lock();
         let mut first = None;
@@ -127,9 +130,11 @@ impl<M: Machine> Monitor<M> {
                     first = Some(status.clone());
                 }
                 log_leaders(self.leaders.look(&status, || self.node.claim.why_unfounded()));
+                self.members.look(&status).iter().for_each(|change| log::info!("{change}"));
                 published.regions.insert(region, status);
             } else {
                 self.leaders.forget(region);
+                self.members.forget(region);
                 published.regions.remove(&region);
             }
         }

@@ -48,7 +48,7 @@ mod wire;
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,7 +65,7 @@ use crate::bench::driver::{Load, Measured, Port, ProgressLine};
 use crate::bench::environment::{Environment, Floor};
 use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
-use crate::client::connection::Credentials;
+use crate::client::connection::{AdminConnection, AskError, Credentials};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::ConnectArgs;
 use crate::store::directory_opener;
@@ -358,7 +358,7 @@ fn elsewhere(
     let credentials = &Credentials::read(&extras.connect)
         .map_err(|error| BenchError::System(io::Error::other(error)))?;
     let addresses: Vec<SocketAddr> =
-        names.iter().map(|name| resolve(name)).collect::<Result<_, _>>()?;
+        names.iter().map(|name| resolve(name, credentials)).collect::<Result<_, _>>()?;
     let environment = Environment::read(Path::new("."));
     let synced = match wire::appendfsync(addresses[0], credentials)?.as_deref() {
         Some(b"always") => "synced",
@@ -381,10 +381,15 @@ fn elsewhere(
     })
 }
 
-fn resolve(name: &str) -> Result<SocketAddr, BenchError> {
-    let failed = |why: String| BenchError::Address { address: name.to_owned(), why };
-    let mut found = name.to_socket_addrs().map_err(|error| failed(error.to_string()))?;
-    found.next().ok_or_else(|| failed("no address".into()))
+/// Returns the address of a name that answers. All clients then use that one.
+fn resolve(name: &str, credentials: &Credentials) -> Result<SocketAddr, BenchError> {
+    name.parse().or_else(|_| match AdminConnection::open_as(name, credentials) {
+        Ok(connection) => Ok(connection.peer()),
+        Err(AskError::Lost { address, source }) => {
+            Err(BenchError::Address { address, why: source.to_string() })
+        }
+        Err(other) => Err(wire::failed(other)),
+    })
 }
 
 type Connect<'a, 'p> = &'a mut dyn FnMut(usize) -> Result<Box<dyn Port + 'p>, BenchError>;

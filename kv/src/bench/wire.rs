@@ -281,6 +281,6 @@ fn ask<'a>(
     store.ask(&words).map(drop).map_err(failed)
 }
 
-fn failed(error: AskError) -> BenchError {
+pub(super) fn failed(error: AskError) -> BenchError {
     BenchError::Request(error.to_string())
 }

@@ -117,7 +117,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         let store = running.iter().find(|store| Some(store.store()) == id);
         store.inspect(|store| probes.show(store)).is_some()
     });
-    announce(&greeting(&running, &watched, &args.data, serve))?;
+    announce(&greeting(&running, &watched, &args.data, serve, ""))?;
     until_stopped(&running, &events, &ended)
 }
 

@@ -33,6 +33,7 @@ mod args;
 mod backup;
 pub(crate) mod cert;
 mod cluster;
+mod contact;
 mod ctl;
 mod ctl_usage;
 mod directory;

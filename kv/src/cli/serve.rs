@@ -174,6 +174,7 @@ pub(super) fn greeting(
     watched: &[Probes],
     data: &Path,
     serve: &ServeArgs,
+    remark: &str,
 ) -> String {
     let count = stores.len();
     let mut text = format!(
@@ -204,6 +205,7 @@ pub(super) fn greeting(
         let (store, address) = (store.store(), endpoint.address());
         text.push_str(&format!("Metrics of store {store}: http://{address}/metrics\n"));
     }
+    text.push_str(remark);
     text.push_str("Ctrl-C stops.\n");
     text
 }

@@ -20,7 +20,8 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::Receiver;
@@ -31,6 +32,7 @@ use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 
 use super::args::{CliCommand, Invocation, ServeArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
+use super::contact::ClusterContact;
 use super::directory::{JOIN_FILE, START_FILE, check_new, check_store, clear};
 use super::error::RunError;
 use super::output::announce;
@@ -43,13 +45,16 @@ use super::serve::{
 };
 use super::supervise::{ProcessEvent, patiently, until_stopped, watch_signals};
 use super::system;
-use crate::client::connection::{AdminConnection, AskError};
+use crate::client::connection::{AdminConnection, AskError, Credentials, PING_TIMEOUT};
 use crate::options::{ConnectArgs, has_host_name, reachable};
 use crate::server::backup::Extent;
 use crate::store::{RunningStore, StoreOptions, directory_opener};
 
 /// For the cluster to add a store that it has accepted.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// After this many election timeouts, any store that is running should have connected to a new one.
+const REACH_TIMEOUTS: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
@@ -108,14 +113,15 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     // If the election timeout is long, the network is probably slow.
     config.connect_timeout = config.connect_timeout.max(2 * serve.election_timeout);
     config.tls.clone_from(&server.tls);
-    let transport = TcpTransport::new(config, others)?;
+    let transport = Arc::new(TcpTransport::new(config, others)?);
     let mut options = StoreOptions::new(store, cluster, founders, args.data.clone());
     options.server = server;
     options.open_disk = directory_opener(wal.unwrap_or_default());
     options.reads = serve.reads;
     options.set_election_timeout(serve.election_timeout);
     options.server.clients_max = system::clients_for(options.server.clients_max, 1);
-    let running = [Arc::new(RunningStore::start(options, Arc::new(transport), clients)?)];
+    let running =
+        [Arc::new(RunningStore::start(options, Arc::clone(&transport) as Arc<_>, clients)?)];
     running[0].service().set_zone(zone);
     let named = note.get("listen").filter(|listen| has_host_name(listen));
     if let Some(address) = advertise_clients.as_deref().or(named) {
@@ -123,8 +129,39 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     }
     remember(&running[0], &note);
     watched.iter().for_each(|probes| probes.show(&running[0]));
-    announce(&greeting(&running, &watched, &args.data, serve))?;
+
+    let announced = peers.addresses().get(&store).map_or("no address", String::as_str);
+    let port = format!("listens on {}, and announces {announced}", transport.address());
+    let remark = format!("For the other stores, it {port}\n");
+    announce(&greeting(&running, &watched, &args.data, serve, &remark))?;
+    if peers.addresses().len() > 1 {
+        let (transport, wait) =
+            (Arc::downgrade(&transport), REACH_TIMEOUTS * serve.election_timeout);
+        let warn = move || warn_while_unreached(&transport, store, &port, wait);
+        thread::Builder::new().name("unreached".to_owned()).spawn(warn)?;
+    }
+
+    drop(transport);
     until_stopped(&running, &events, &ended)
+}
+
+/// Warns until another store has connected. A store that listens in the wrong place notices nothing
+/// else, since it may well reach the others.
+fn warn_while_unreached(
+    transport: &Weak<TcpTransport>,
+    store: StoreId,
+    port: &str,
+    wait: Duration,
+) {
+    thread::sleep(wait);
+    while transport.upgrade().is_some_and(|transport| !transport.was_reached()) {
+        log::warn!(
+            "no other store has connected to store {store}, which {port}. If they are running, they can't reach it \
+             there. Set --listen-peers to an address of this machine that they can reach, and check --advertise \
+             and the firewall"
+        );
+        thread::sleep(wait.max(Duration::from_secs(60)));
+    }
 }
 
 /// Combines the arguments with the saved addresses, and binds the ports.
@@ -184,11 +221,21 @@ fn join(
         clear(&args.data)?;
     }
     let ServeArgs { password_file, tls, .. } = args.serve.clone();
-    let how = ConnectArgs { password_file, tls };
-    let connect = || AdminConnection::open(cluster, &how);
-    let mut connection = patiently("join", signals, is_not_up, || Ok(connect()?))?;
+    let mut contact = ClusterContact {
+        name: cluster,
+        credentials: Credentials::read(&ConnectArgs { password_file, tls })
+            .map_err(JoinError::from)?,
+        // If the election timeout is long, the network is probably slow.
+        timeout: PING_TIMEOUT.max(2 * args.serve.election_timeout),
+        signals,
+        kept: None,
+    };
+
+    log::info!("asking {cluster} to add this store to its cluster");
     // This connection proves that the cluster can reach us at its local address.
-    let ip = connection.local_ip();
+    let is_passing = |error: &JoinError| is_not_up(error) || is_not_ready(error);
+    let local_ip = || Ok(contact.ask(|connection| Ok(connection.local_ip()))?);
+    let ip = patiently("join", signals, is_passing, local_ip)?;
     let free = SocketAddr::new(ip, 0).to_string();
     let clients = listen_when_named(args.listen.as_ref().unwrap_or(&free), signals)?;
     let others = listen_when_named(args.listen_peers.as_ref().unwrap_or(&free), signals)?;
@@ -199,7 +246,7 @@ fn join(
         _ => SocketAddr::new(ip, for_others.port()).to_string(),
     };
     let dir = DirDisk::open(&args.data, Route::Written)?;
-    let mut record = ask_to_join(&mut connection, &address, start_number(&dir)?, signals)?;
+    let mut record = ask_to_join(&mut contact, &address, start_number(&dir)?, signals)?;
     let store = record.store;
     let peers = Peers::from(record.addresses.clone()).with(store, address);
     note.set("listen", args.listen.clone().unwrap_or_else(|| at.to_string()));
@@ -212,16 +259,16 @@ fn join(
         note.set("cluster-id", id);
     }
     record.note = note.to_string();
-    let taken = take_state(connect, &args.data, &record, signals);
+    log::info!("store {store} downloads the data of the first region");
+    let taken = take_state(&mut contact, &args.data, &record, signals);
     let _ = fs::remove_file(args.data.join(START_FILE));
     if let Err(error) = taken {
         // The next attempt gets a new id, so don't let the cluster wait for this one.
-        let _ = connect().and_then(|mut c| c.ask(&["CTL", "REMOVE", &store.to_string()]));
+        contact.ask_briefly(&["CTL", "REMOVE", &store.to_string()]);
         return Err(error);
     }
     log::info!("store {store} has joined the cluster through {cluster}");
-    let replicas = connect().and_then(|mut c| c.ask(&["CTL", "GET", "REPLICAS"]));
-    if replicas.is_ok_and(|replicas| replicas[..] == *b"1") {
+    if contact.ask_briefly(&["CTL", "GET", "REPLICAS"]).is_some_and(|count| count == b"1") {
         log::warn!(
             "the cluster has a single voter, and stops if that store fails. Once there are three stores, run \
              `raftkv ctl set replicas 3`"
@@ -245,15 +292,18 @@ fn start_number(dir: &DirDisk) -> io::Result<u64> {
 
 /// Asks the cluster for a new id, and for what is needed to connect to the other stores.
 fn ask_to_join(
-    connection: &mut AdminConnection,
+    contact: &mut ClusterContact<'_>,
     address: &str,
     start: u64,
     signals: &Receiver<ProcessEvent>,
 ) -> Result<StoreFile, RunError> {
     let number = start.to_string();
-    let id = until_ready(signals, || connection.ask(&["CTL", "JOIN", &number, address]))?;
+    let mut ask = |words: [&str; 4]| {
+        patiently("join", signals, is_not_ready, || Ok(contact.ask(|it| it.ask(&words))?))
+    };
+    let id = ask(["CTL", "JOIN", &number, address])?;
     let id = String::from_utf8_lossy(&id).into_owned();
-    let record = until_ready(signals, || connection.ask(&["CTL", "INVITE", &id, &number]))?;
+    let record = ask(["CTL", "INVITE", &id, &number])?;
     let record = StoreFile::of_copy(&record).map_err(JoinError::from)?;
     match record.standing.phase {
         Phase::Founded => Ok(record),
@@ -264,13 +314,9 @@ fn ask_to_join(
     }
 }
 
-/// Retries until the cluster is ready.
-fn until_ready<T>(
-    signals: &Receiver<ProcessEvent>,
-    mut ask: impl FnMut() -> Result<T, AskError>,
-) -> Result<T, RunError> {
-    let is_passing = |error: &JoinError| matches!(error, JoinError::Store(it) if it.is_passing());
-    patiently("join", signals, is_passing, || Ok(ask()?))
+/// Returns true if the store can't answer yet.
+fn is_not_ready(error: &JoinError) -> bool {
+    matches!(error, JoinError::Store(error) if error.is_passing() || error.is_silence())
 }
 
 /// Returns true if the connection failed because the store, its name or its network isn't up yet.
@@ -290,7 +336,7 @@ fn is_not_up(error: &JoinError) -> bool {
 
 /// Downloads the first region, once the store has become a member of the cluster.
 fn take_state(
-    connect: impl Fn() -> Result<AdminConnection, AskError>,
+    contact: &mut ClusterContact<'_>,
     data: &Path,
     record: &StoreFile,
     signals: &Receiver<ProcessEvent>,
@@ -306,13 +352,20 @@ fn take_state(
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let is_passing = |error: &JoinError| match error {
         JoinError::State(BackupError::Store(error)) => {
-            error.is_passing() && Instant::now() < deadline
+            (error.is_passing() || error.is_silence()) && Instant::now() < deadline
         }
         JoinError::NotAdded(_) => Instant::now() < deadline,
         _ => false,
     };
     let taken = patiently("join", signals, is_passing, || {
-        fetch(&mut connect().map_err(BackupError::from)?, Extent::FirstRegion, &file, &path)?;
+        // Only a store's error is a reason to ask another one.
+        let download = |it: &mut AdminConnection| match fetch(it, Extent::FirstRegion, &file, &path)
+        {
+            Err(BackupError::Store(error)) => Err(error),
+            outcome => Ok(outcome),
+        };
+        contact.ask(download).map_err(BackupError::from)??;
+
         // If the data is from before we became a member, the store would conclude that
         // it was removed.
         place(data, &path, record)?.then_some(()).ok_or(JoinError::NotAdded(record.store))

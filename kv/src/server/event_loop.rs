@@ -32,6 +32,7 @@ use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use raftstore::Unknown;
+use raftstore::internal::RateLimit;
 use raftstore::transport::tcp::break_when_dead;
 use raftstore::transport::tls::Side;
 
@@ -88,8 +89,8 @@ pub(crate) struct EventLoop {
     accept_at: Option<Instant>,
     /// A failure to accept was logged, and not all waiting clients have been accepted since.
     has_logged_failure: bool,
-    /// The limit on clients was already logged.
-    has_logged_limit: bool,
+    /// For the warning about the limit on clients.
+    rejections: RateLimit,
     excess: ExcessClients,
     sweep_at: Option<Instant>,
     scratch: Vec<u8>,
@@ -123,7 +124,7 @@ impl EventLoop {
             extension: Duration::ZERO,
             accept_at: None,
             has_logged_failure: false,
-            has_logged_limit: false,
+            rejections: RateLimit::default(),
             excess: ExcessClients::default(),
             sweep_at,
             scratch: vec![0; SCRATCH_BYTES],
@@ -282,10 +283,10 @@ impl EventLoop {
     fn welcome(&mut self, mut socket: TcpStream, peer: std::net::SocketAddr) -> io::Result<()> {
         let clients_max = self.world.options.clients_max;
         if self.world.connected >= clients_max {
-            if !std::mem::replace(&mut self.has_logged_limit, true) {
+            if let Some(remark) = self.rejections.admit(self.world.now) {
                 log::warn!(
                     "rejecting clients, since {clients_max} are already connected. To allow more, raise --max-clients and the \
-                     limit on open files (`ulimit -n` or LimitNOFILE)"
+                     limit on open files (`ulimit -n` or LimitNOFILE){remark}"
                 );
             }
             self.world.counters.rejected += 1;

@@ -179,6 +179,13 @@ impl TcpTransport {
     pub fn address(&self) -> SocketAddr {
         self.listener.address()
     }
+
+    /// Returns whether anything has ever connected to that address.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_reached(&self) -> bool {
+        self.listener.was_reached.load(std::sync::atomic::Ordering::Relaxed)
+    }
 }
 
 impl Transport for TcpTransport {

@@ -38,10 +38,11 @@ use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use certificates::Certificates;
 pub use certificates::{check_certificate, read_pem};
-use session::FailureLog;
 pub use session::Session;
 pub use stream::MaybeTlsStream;
 pub(crate) use stream::Wait;
+
+use crate::internal::RateLimit;
 
 /// All certificates are for this name.
 pub const NAME: &str = "raftkv";
@@ -106,7 +107,7 @@ pub struct Tls {
     /// Only the authority is loaded.
     is_client: bool,
     loaded: Mutex<Loaded>,
-    failures: Arc<FailureLog>,
+    failures: Arc<Mutex<RateLimit>>,
     /// Dropping this ends the thread that watches the files.
     _watching: Sender<()>,
 }

@@ -21,6 +21,10 @@ fn server(data: &Path, args: &[&str]) -> (ChildProcess, PathBuf) {
     (ChildProcess::start(Path::new(PROGRAM), &args, &log).unwrap(), log)
 }
 
+fn wait_for_text(log: &Path, text: &str) {
+    wait_for(text, LONG, || fs::read_to_string(log).unwrap().find(text)).unwrap();
+}
+
 fn ask(at: SocketAddr, words: &[&str]) -> Option<RedisReply> {
     RedisClient::open(at, LONG).ok()?.call(words).ok()
 }
@@ -331,12 +335,42 @@ fn a_store_answers_probes_while_it_waits_for_the_one_that_it_joins() {
 
     let (data, address) = (stores.data(0).with_file_name("new"), stores.address(0).to_string());
     let (_new, log) = server(&data, &["--join", &address, "--metrics", &metrics]);
-    let reason = format!("still trying to join: {address}: ");
-    wait_for(&reason, LONG, || fs::read_to_string(&log).unwrap().find(&reason)).unwrap();
+    wait_for_text(&log, &format!("still trying to join: {address}: "));
     assert_eq!((status("/health"), status("/ready")), (Some(200), Some(503)));
 
     stores.start_one(0).unwrap();
     wait_for("readiness", LONG, || status("/ready").filter(|code| *code == 200)).unwrap();
+}
+
+#[test]
+fn a_signal_ends_the_wait_for_a_store_that_does_not_answer() {
+    let (dir, silent) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let address = silent.local_addr().unwrap().to_string();
+    // With this timeout, the new store would wait for its answer longer than the test does.
+    let args = ["--join", &address, "--election-timeout", "60s"];
+    let (mut new, log) = server(&dir.path().join("new"), &args);
+
+    let (mut asking, _) = silent.accept().unwrap();
+    asking.read_exact(&mut [0]).unwrap();
+    wait_for_text(&log, &format!("asking {address} to add this store"));
+    new.stop().unwrap();
+}
+
+#[test]
+fn a_store_that_the_others_cannot_reach_names_its_addresses() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve().unwrap());
+    let [one, two, elsewhere] = [0, 1, 2].map(|k| format!("127.0.0.1:{}", ports.at(k)));
+    let peers = format!("1={one},2={two}");
+    let start = |id: &str, listen: &str| {
+        let own = ["--id", id, "--listen-peers", listen, "--election-timeout", "100ms"];
+        let args = [&own[..], &["--peers", &peers, "--listen", "127.0.0.1:0"]].concat();
+        server(&dir.path().join(id), &args)
+    };
+    let ((_one, _), (_two, log)) = (start("1", &one), start("2", &elsewhere));
+
+    let port = format!("listens on {elsewhere}, and announces {two}");
+    wait_for_text(&log, &format!("For the other stores, it {port}"));
+    wait_for_text(&log, &format!("no other store has connected to store 2, which {port}"));
 }
 
 #[test]
@@ -376,8 +410,7 @@ fn a_join_that_leaves_a_single_voter_says_how_to_get_more() {
     write(stores.address(0), "k");
     let data = stores.data(0).with_file_name("new");
     let (_new, log) = server(&data, &["--join", &stores.address(0).to_string()]);
-    let hint = || fs::read_to_string(&log).unwrap().find("raftkv ctl set replicas 3");
-    wait_for("the hint", LONG, hint).unwrap();
+    wait_for_text(&log, "raftkv ctl set replicas 3");
 }
 
 #[test]

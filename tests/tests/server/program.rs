@@ -430,6 +430,22 @@ fn a_restart_keeps_the_options_until_they_are_unset() {
 }
 
 #[test]
+fn the_limit_on_clients_is_logged_again_and_so_are_changes_of_the_voters() {
+    let scene = Scene::new();
+    let running = scene.start(&scene.cluster(0, &["--max-clients", "1"]));
+    let open = |store| RedisClient::open((Ipv4Addr::LOCALHOST, scene.ports.at(store)).into(), LONG);
+
+    let mut first = open(0).unwrap();
+    let shrink = || first.ask("CTL SET REPLICAS 1").is_ok().then_some(());
+    wait_for("a leader", LONG, shrink).unwrap();
+    wait_for("the change", LONG, || running.says().find("is no longer a voter")).unwrap();
+
+    let _refused = [open(0), open(0)];
+    let count = || running.says().matches("rejecting clients").count();
+    wait_for("both warnings", LONG, || (count() >= 2).then_some(())).unwrap();
+}
+
+#[test]
 fn a_hangup_reloads_the_password_unless_the_file_is_unusable() {
     let scene = Scene::new();
     let file = scene.dir.path().join("password");

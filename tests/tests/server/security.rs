@@ -39,9 +39,12 @@ fn an_encrypted_cluster_serves_who_knows_its_authority() {
     let address = format!("127.0.0.1:{}", ports.at(1));
     let ctl = |tls: &str| run(&["ctl", "--address", &address, "--tls", tls, "stores"]);
     wait_for("an answer", LONG, || (ctl(&tls).0 == 0).then_some(())).unwrap();
-    let refused =
-        || fs::read_to_string(path("log1")).unwrap().contains("a TLS connection has failed");
-    wait_for("a refusal", LONG, || refused().then_some(())).unwrap();
+    // The stranger keeps trying, until the warnings reach their limit.
+    let is_last = |line: &str| {
+        line.contains("a TLS connection has failed") && line.matches("are left out").count() == 1
+    };
+    let refused = || fs::read_to_string(path("log1")).unwrap().lines().any(is_last);
+    wait_for("the refusals", LONG, || refused().then_some(())).unwrap();
     let (code, says) = ctl(&other);
     assert!(code == 1 && says.contains(&address), "{code}: {says}");
     let plain = RedisClient::open(address.parse().unwrap(), LONG).unwrap().call(&["PING"]);

@@ -1,21 +1,20 @@
 //! The encryption of one connection, apart from its socket.
 
-use std::collections::BTreeSet;
 use std::io::{self, BufRead, IoSlice, Write};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustls::Connection;
+
+use crate::internal::RateLimit;
 
 /// Roughly what rustls needs for the keys and the smallest input buffer of a connection.
 const IDLE_BYTES: usize = 8 << 10;
 
 /// The limit of rustls on an incomplete message.
 const INPUT_BYTES_MAX: usize = 64 << 10;
-
-/// The maximum number of errors to remember in order to avoid logging duplicates.
-const FAILURES_MAX: usize = 64;
 
 /// The TLS state of one connection. Its owner reads from and writes to the socket.
 ///
@@ -25,7 +24,7 @@ const FAILURES_MAX: usize = 64;
 pub struct Session {
     tls: Connection,
     peer: IpAddr,
-    failures: Arc<FailureLog>,
+    failures: Arc<Mutex<RateLimit>>,
     has_ended: bool,
     /// Bytes received since the last complete record of data.
     partial_bytes: usize,
@@ -34,14 +33,14 @@ pub struct Session {
 }
 
 impl Session {
-    pub(super) fn new(tls: Connection, peer: IpAddr, failures: Arc<FailureLog>) -> Session {
+    pub(super) fn new(tls: Connection, peer: IpAddr, failures: Arc<Mutex<RateLimit>>) -> Session {
         Session { tls, peer, failures, has_ended: false, partial_bytes: 0, record_bytes: 0 }
     }
 
     /// Processes all of `received`, and appends the data in it to `plaintext`.
     ///
     /// This can leave something to send: the next step of the handshake, or an alert after an
-    /// error. An error ends the connection, and is logged once per kind.
+    /// error. An error ends the connection, and is logged.
     pub fn decrypt(&mut self, mut received: &[u8], plaintext: &mut impl Write) -> io::Result<()> {
         while !received.is_empty() && !self.has_ended {
             let taken = self.tls.read_tls(&mut received);
@@ -124,22 +123,9 @@ impl Session {
     }
 
     fn fail(&self, why: String) -> io::Error {
-        self.failures.note(self.peer, &why);
-        io::Error::other(why)
-    }
-}
-
-/// The kinds of failures that were already logged.
-#[derive(Debug, Default)]
-pub(super) struct FailureLog(Mutex<BTreeSet<String>>);
-
-impl FailureLog {
-    fn note(&self, peer: IpAddr, why: &str) {
-        // Some errors contain the current time.
-        let kind = why.replace(|c: char| c.is_ascii_digit(), "");
-        let mut kinds = self.0.lock();
-        if kinds.len() < FAILURES_MAX && kinds.insert(kind) {
-            log::warn!("a TLS connection has failed: {peer}: {why}");
+        if let Some(remark) = self.failures.lock().admit(Instant::now()) {
+            log::warn!("a TLS connection has failed: {}: {why}{remark}", self.peer);
         }
+        io::Error::other(why)
     }
 }

@@ -305,7 +305,8 @@ impl<S: State> Replica<S> {
     }
 
     /// Hands over leadership and stops the store, just like dropping the replica. If an error
-    /// has stopped it earlier, returns that.
+    /// has stopped it earlier, returns that. Await your commands first, since those that haven't
+    /// reached the leader yet are refused.
     ///
     /// This saves a state in memory if the next start would otherwise replay commands for a second
     /// or more, and for at least twice as long as the last save took.

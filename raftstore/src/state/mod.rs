@@ -33,6 +33,7 @@ mod machine;
 mod proposal;
 mod requests;
 mod service;
+mod timing;
 mod versions;
 mod window;
 

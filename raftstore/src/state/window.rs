@@ -4,8 +4,9 @@
 //! a *window* of its commands go. The others wait here in order, where they can still be refused.
 //!
 //! **The window starts small, and grows with each answer**, as in TCP. It is never larger than two
-//! short batches at the state's latest pace. A slow network or disk thus doesn't shrink it, and after
-//! a pause of the state, it opens again within a few round trips.
+//! short batches at the state's latest pace, each with the work that covers a command's
+//! [delay](super::timing). A slow network or disk thus widens it, and after a pause of the state, it
+//! opens again within a few round trips.
 //!
 //! **Under overload**, each free place would go to a command that has no time left. So once that
 //! happens although answers kept coming, only those wait that should get a place with time to
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 
+use super::timing::Timing;
 use crate::machine::Refusal;
 
 /// Two batches of one command are the least that keeps the state busy.
@@ -25,12 +27,8 @@ const PLACES_FIRST: usize = 32;
 /// A burst of 10,000 cheap commands thus takes five round trips.
 const PLACES_PER_ANSWER: usize = 8;
 
-/// A batch should take at most this fraction of the timeout.
+/// Without a delay, a batch should take at most this fraction of the timeout.
 const BATCH: u32 = 32;
-
-/// Ending a batch may take this many times as long. It often has a fixed cost, which smaller
-/// batches would only pay more often.
-const END_FACTOR: u32 = 8;
 
 /// The commands of one replica that wait or are in flight. The caller provides all times.
 pub(super) struct Window<T> {
@@ -39,11 +37,10 @@ pub(super) struct Window<T> {
     waiting: VecDeque<(Duration, T)>,
     /// The unanswered commands that were let go in this `round`.
     in_flight: usize,
-    round: u64,
+    round: u32,
     places: usize,
-    /// The commands of the last batch, and their time. Under overload, older batches count too.
-    work: (usize, Duration),
-    /// As that work suggests.
+    timing: Timing,
+    /// As the timing suggests.
     places_max: usize,
     halves_at: Duration,
     /// When the state's current batch began.
@@ -64,12 +61,14 @@ pub(super) struct Window<T> {
 /// The place of a command in flight. It reports back through a channel, which is read once per
 /// batch, since a lock for each answer would hold up the threads that submit commands.
 pub(super) struct Place {
-    round: u64,
+    round: u32,
+    is_probe: bool,
     ends: Sender<End>,
 }
 
 struct End {
-    round: u64,
+    round: u32,
+    is_probe: bool,
     is_answered: bool,
     refusal: Option<Refusal>,
 }
@@ -93,7 +92,7 @@ impl<T> Window<T> {
             in_flight: 0,
             round: 0,
             places: PLACES_FIRST,
-            work: (0, Duration::ZERO),
+            timing: Timing::default(),
             places_max: usize::MAX,
             halves_at: Duration::ZERO,
             batch_began: None,
@@ -125,19 +124,24 @@ impl<T> Window<T> {
         // Half of the window commits while the state works on the other half.
         let places = match self.batch_began {
             None => self.places / 2,
-            Some(began) if now <= began + self.timeout / BATCH => self.places,
+            Some(began) if now <= began + self.batch_time() => self.places,
             Some(_) => PLACES_MIN,
         };
         let has_place = self.in_flight < places;
         let (deadline, command) = self.waiting.pop_front_if(|(due, _)| has_place && now <= *due)?;
 
         self.in_flight += 1;
-        Some((command, deadline, Place { round: self.round, ends: self.ends.0.clone() }))
+        let (round, is_probe) = (self.round, self.timing.begin_probe(now));
+        Some((command, deadline, Place { round, is_probe, ends: self.ends.0.clone() }))
     }
 
     /// Frees the places of the commands that have ended.
-    pub(super) fn free_places(&mut self) {
-        while let Ok(End { round, is_answered, refusal }) = self.ends.1.try_recv() {
+    pub(super) fn free_places(&mut self, now: Duration) {
+        while let Ok(End { round, is_probe, is_answered, refusal }) = self.ends.1.try_recv() {
+            if is_probe {
+                self.timing.end_probe(now, is_answered);
+            }
+
             // A window that isn't needed doesn't grow, since later commands may cost far more.
             if is_answered && self.len() >= self.places / 4 {
                 self.places = (self.places + PLACES_PER_ANSWER).min(self.places_max);
@@ -160,31 +164,26 @@ impl<T> Window<T> {
             return;
         }
 
-        let time = applied.saturating_sub(began) + now.saturating_sub(applied) / END_FACTOR;
-        // Under overload, a few cheap commands must not open the window for costly ones.
-        let before = if self.excess.is_zero() { (0, Duration::ZERO) } else { self.work };
-        self.work = (before.0 + commands, before.1 + time);
-
-        let (commands, time) = self.work;
-        let fitting = 2.0 * commands as f64 * (self.timeout / BATCH).div_duration_f64(time);
-        self.places_max = (fitting as usize).max(PLACES_MIN);
+        let (apply, end) = (applied.saturating_sub(began), now.saturating_sub(applied));
+        self.timing.add_batch(commands, apply, end, !self.excess.is_zero());
+        self.places_max = self.timing.commands_in(2 * self.batch_time()).max(PLACES_MIN);
         self.places = self.places.min(self.places_max);
     }
 
     /// Returns the commands that can't be served in time, and the reason.
     pub(super) fn tick(&mut self, now: Duration) -> (Vec<T>, Refusal) {
-        self.free_places();
+        self.free_places(now);
         if self.halves_at <= now {
             self.places = (self.places / 2).max(self.places.min(PLACES_FIRST));
-            self.work = (self.work.0 / 2, self.work.1 / 2);
+            self.timing.fade();
             self.halves_at = now + self.timeout / 2;
         }
         if self.pace.recent > 0 {
             self.active_at = now;
         }
         // If the state has long had time for them, the commands in flight may be lost, and must not block others.
-        if self.batch_began.is_none() && self.active_at + 2 * self.timeout / BATCH <= now {
-            (self.in_flight, self.round, self.active_at) = (0, self.round + 1, now);
+        if self.batch_began.is_none() && self.active_at + 2 * self.batch_time() <= now {
+            (self.in_flight, self.round, self.active_at) = (0, self.round.wrapping_add(1), now);
         }
         self.watch_overload(now);
 
@@ -208,7 +207,7 @@ impl<T> Window<T> {
 
     /// Returns whether this many entries take half a timeout, or the current batch already has.
     pub(super) fn is_swamped(&self, now: Duration, entries: u64) -> bool {
-        entries / u64::from(BATCH / 4) > self.places_max as u64
+        entries > self.timing.commands_in(self.timeout / 2).max(BATCH as usize / 2) as u64
             || self.batch_began.is_some_and(|began| began + self.timeout / 2 < now)
     }
 
@@ -218,7 +217,7 @@ impl<T> Window<T> {
 
     /// Frees all places, and returns all waiting commands.
     pub(super) fn clear(&mut self) -> Vec<T> {
-        (self.in_flight, self.round) = (0, self.round + 1);
+        (self.in_flight, self.round) = (0, self.round.wrapping_add(1));
         self.waiting.drain(..).map(|(_, command)| command).collect()
     }
 
@@ -251,16 +250,25 @@ impl<T> Window<T> {
         }
 
         // Between one and two batches are ahead of the next command.
-        let answer_at = now + self.timeout * 3 / 2 / BATCH;
+        let answer_at = now + self.batch_time() * 3 / 2;
         let is_late = self.waiting.front().is_some_and(|(deadline, _)| *deadline <= answer_at);
-        if is_late && pace.time >= self.timeout / 2 {
+        if is_late && self.pace.time >= self.timeout / 2 {
             self.excess = self.excess.max(self.timeout / 8);
         }
     }
 
     /// Returns whether a command with this time `left` keeps a quarter of a timeout, even at half the pace.
     fn fits(&self, ahead: usize, left: Duration) -> bool {
-        self.pace.cost().mul_f64(2.0 * ahead as f64) + self.timeout / 4 <= left
+        // The pace includes the delay. Refusing more commands wouldn't shorten that.
+        // Some command must always fit, or none would show when the delay is over.
+        let delay = self.timing.delay.min(self.timeout * 3 / 4);
+        let work = self.pace.cost().mul_f64(ahead as f64).saturating_sub(delay);
+        2 * work + delay.max(self.timeout / 4) <= left
+    }
+
+    /// Returns the work in half a window. With more for the delay, a full one wouldn't be applied in time.
+    fn batch_time(&self) -> Duration {
+        self.timeout / BATCH + self.timing.delay.min(self.timeout / 4)
     }
 
     fn len(&self) -> usize {
@@ -275,8 +283,9 @@ impl<T> Window<T> {
 impl Place {
     /// Gives the place back. A `refusal` explains those of the waiting commands too.
     pub(super) fn end(self, is_answered: bool, refusal: Option<Refusal>) {
+        let Place { round, is_probe, ends } = self;
         // The window is gone once the service has stopped.
-        let _ = self.ends.send(End { round: self.round, is_answered, refusal });
+        let _ = ends.send(End { round, is_probe, is_answered, refusal });
     }
 }
 

@@ -1,6 +1,7 @@
 //! Simulates a leader whose state is slow. Time passes within `apply`, while clients keep proposing.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 
 use raft::LogId;
 
@@ -14,6 +15,17 @@ thread_local! {
     static CLIENTS: RefCell<Option<Clients>> = const { RefCell::new(None) };
     /// The first command from this time on takes that much longer.
     static PAUSE: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
+    static DELAYS: Cell<Delays> = Cell::default();
+}
+
+/// What takes time besides `apply`, and in which period.
+#[derive(Clone, Copy, Debug, Default)]
+struct Delays {
+    from: u64,
+    until: Option<u64>,
+    commit: u64,
+    end: u64,
+    end_per_command: u64,
 }
 
 /// When a command was sent, how long it took, and whether it was refused.
@@ -27,10 +39,22 @@ struct Clients {
     /// The number of commands that arrive at a time, and how long one takes to apply then.
     load: Box<dyn Fn(u64) -> (u64, u64)>,
     outcomes: Arc<Mutex<Vec<Timed>>>,
+    /// The proposals, each with the time after which it is committed.
+    log: VecDeque<(u64, Proposal<Proposer<usize>>)>,
+    batch_size: u64,
 }
 
 impl Clients {
+    fn delays(&self) -> Delays {
+        let delays = DELAYS.get();
+        let period = delays.from..delays.until.unwrap_or(u64::MAX);
+        if period.contains(&self.now) { delays } else { Delays::default() }
+    }
+
     fn pass_millisecond(&mut self) {
+        let due = self.now + self.delays().commit;
+        self.log.extend(self.seen.lock().proposed.drain(..).map(|proposal| (due, proposal)));
+
         self.now += 1;
         self.seen.lock().now = Duration::from_millis(self.now);
         for _ in 0..(self.load)(self.now).0 {
@@ -59,6 +83,14 @@ pub(super) fn take_time() {
     });
 }
 
+/// Like [`take_time`], for the end of a batch.
+pub(super) fn take_time_to_end() {
+    with_clients(|clients| {
+        let Delays { end, end_per_command, .. } = clients.delays();
+        (0..end + end_per_command * clients.batch_size).for_each(|_| clients.pass_millisecond());
+    });
+}
+
 fn with_clients(change: impl FnOnce(&mut Clients)) {
     CLIENTS.with_borrow_mut(|clients| clients.as_mut().map(change));
 }
@@ -80,12 +112,26 @@ fn simulate(
 ) -> (Scene, Counts) {
     let (mut scene, outcomes) = (Scene::new(Some(ME)), Arc::default());
     let (seen, service, load) = (scene.seen.clone(), scene.service.clone(), Box::new(load));
-    CLIENTS.set(Some(Clients { seen, service, now: 0, load, outcomes: Arc::clone(&outcomes) }));
+    let (shared, log) = (Arc::clone(&outcomes), VecDeque::new());
+    CLIENTS.set(Some(Clients {
+        seen,
+        service,
+        now: 0,
+        load,
+        outcomes: shared,
+        log,
+        batch_size: 0,
+    }));
 
     while scene.seen.now() < Duration::from_millis(counted.end) {
         let first = scene.machine.view().last.index + 1;
-        let batch = std::mem::take(&mut scene.seen.lock().proposed);
-        with_clients(Clients::pass_millisecond);
+        let mut batch = Vec::new();
+        with_clients(|clients| {
+            clients.pass_millisecond();
+            let count = clients.log.partition_point(|(due, _)| *due < clients.now);
+            batch.extend(clients.log.drain(..count).map(|(_, proposal)| proposal));
+            clients.batch_size = count as u64;
+        });
 
         let mut entries = Vec::new();
         for (Proposal { region, epoch, body, callback }, index) in batch.into_iter().zip(first..) {
@@ -186,6 +232,51 @@ fn one_pause_only_fails_the_commands_whose_time_it_takes() {
         // Some more have too little time left. If all had entered the log, a quarter more would fail.
         assert!(failed <= doomed + doomed / 20, "{pause}: {counts:?}");
         assert!(failed >= doomed && counts.in_time > 2000, "{pause}: {counts:?}");
+    }
+}
+
+#[test]
+fn a_slow_commit_or_a_fixed_cost_for_each_batch_fails_nothing_below_the_capacity() {
+    // With each, the state is busy with `apply` for this many milliseconds out of ten.
+    for (commit, end, busy) in
+        [(100, 0, 9), (300, 0, 9), (600, 0, 8), (0, 100, 8), (0, 450, 4), (0, 600, 1)]
+    {
+        for from in [0, 5000] {
+            DELAYS.set(Delays { from, commit, end, ..Delays::default() });
+            let load = move |now: u64| (u64::from(now % 10 < busy), 1);
+            let (_, counts) = simulate(0..30_000, load);
+            let case = DELAYS.get();
+            assert!(counts.refused + counts.late == 0, "{case:?}: {counts:?}");
+            assert!(counts.in_time > 2500 * busy, "{case:?}: {counts:?}");
+        }
+    }
+}
+
+#[test]
+fn an_overload_ends_although_each_batch_takes_a_third_of_the_timeout() {
+    DELAYS.set(Delays { end: 900, ..Delays::default() });
+    let load = |now| if now < 20_000 { (every(2, now), 20) } else { (every(10, now), 0) };
+    let (_, counts) = simulate(60_000..90_000, load);
+    assert!(counts.refused + counts.late == 0 && counts.in_time > 2500, "{counts:?}");
+}
+
+#[test]
+fn an_overload_ends_although_commits_have_taken_longer_than_the_timeout() {
+    DELAYS.set(Delays { commit: 4000, until: Some(30_000), ..Delays::default() });
+    let load = |now| (every(if now < 30_000 { 2 } else { 25 }, now), 20);
+    let (_, counts) = simulate(60_000..90_000, load);
+    assert!(counts.refused + counts.late == 0 && counts.in_time > 1000, "{counts:?}");
+}
+
+#[test]
+fn an_overload_is_served_in_time_whatever_takes_the_time() {
+    // Without the delays, the capacity is 50 commands per second.
+    for (commit, end, end_per_command) in [(0, 0, 20), (0, 200, 20), (400, 0, 0), (0, 400, 0)] {
+        DELAYS.set(Delays { commit, end, end_per_command, ..Delays::default() });
+        let (_, counts) =
+            simulate(10_000..40_000, move |now| (every(2, now), 20 - end_per_command));
+        let case = DELAYS.get();
+        assert!(counts.late == 0 && counts.in_time > 30 * 20, "{case:?}: {counts:?}");
     }
 }
 

@@ -399,7 +399,7 @@ metrics! {
         |from| from.node.counters.store.states_hashed;
     Gauge "raftkv_state_keys" "Number of keys on this store, including expired ones that have yet to be deleted."
         |from| from.keys;
-    Gauge "raftkv_state_bytes" "Total size of all keys and values on this store."
+    Gauge "raftkv_state_bytes" "Total size of all keys, values, sessions and watches on this store."
         |from| from.state_bytes;
     Gauge "raftkv_memory_used_bytes" "Amount of memory allocated by the process."
         |from| from.memory_used;

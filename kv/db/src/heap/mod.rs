@@ -10,8 +10,8 @@
 //! | what waits | for views | for gaps |
 //! |---|---|---|
 //! | a write that may add data | at a tenth over the limit, or if keys added meanwhile may have filled the store | at a tenth over the limit |
-//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | never |
-//! | a read | only through an entry that it must see | never |
+//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | only for each slice of a pass |
+//! | a read | only through an entry that it must see | the same |
 //!
 //! These thresholds for views don't count gaps. The *last resort* counts both, and begins at a seventh
 //! over the limit. If views hold a tenth then, entries and all writes but deletes wait for them. A pass

@@ -41,7 +41,7 @@ pub(crate) const HELP: &[&str] = &[
     "transfer <region> <store>  make a store the leader of a region",
     "get replicas               show how many stores can vote in each region",
     "set replicas <number>      change that. Until the first split, the other stores are learners, which also have all",
-    "                           data. They replace a voter that was removed or hasn't responded for ten minutes",
+    "                           data. They replace a voter that was removed or hasn't responded for 1,200 election timeouts",
     "get region-bytes           show the size above which a region splits by itself",
     "set region-bytes <size>    change that to auto (recommended), to at least 1KiB, or to 0 for never, the default",
     "get leader-zone            show the zone in which the leaders are kept",

@@ -42,11 +42,11 @@ impl Timing {
             true => [(commands, end), self.end],
             false => [self.end, (commands, end)],
         };
-        let is_different = large.0 >= 2 * small.0;
+        let is_different = large.0 >= 2 * small.0.max(1);
         if is_different {
             self.end_cost = large.1.saturating_sub(small.1) / (large.0 - small.0) as u32;
         }
-        if is_different || commands <= self.end.0 {
+        if is_different || commands <= self.end.0.max(1) {
             self.end = (commands, end);
         }
         let end = end.min(self.end_cost * commands as u32);

@@ -108,6 +108,10 @@ impl<T> Window<T> {
 
     /// Adds a command, or returns it if those before it would leave it no time.
     pub(super) fn push(&mut self, now: Duration, command: T) -> Result<(), (T, Refusal)> {
+        // Refused commands end without a batch.
+        if self.in_flight >= self.places / 2 {
+            self.free_places(now);
+        }
         if !self.excess.is_zero() && !self.fits(self.len(), self.timeout) {
             self.excess = (self.excess + self.pace.cost()).min(2 * self.timeout);
             return Err((command, self.refusal()));

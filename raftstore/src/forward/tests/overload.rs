@@ -253,6 +253,14 @@ fn a_slow_commit_or_a_fixed_cost_for_each_batch_fails_nothing_below_the_capacity
 }
 
 #[test]
+fn a_fixed_cost_for_each_batch_is_not_charged_to_a_lone_command() {
+    DELAYS.set(Delays { end: 600, ..Delays::default() });
+    let load = |now| (if now < 1000 { u64::from(now == 1) } else { 2 }, 0);
+    let (_, counts) = simulate(0..20_000, load);
+    assert!(counts.refused + counts.late == 0 && counts.in_time > 30_000, "{counts:?}");
+}
+
+#[test]
 fn an_overload_ends_although_each_batch_takes_a_third_of_the_timeout() {
     DELAYS.set(Delays { end: 900, ..Delays::default() });
     let load = |now| if now < 20_000 { (every(2, now), 20) } else { (every(10, now), 0) };
@@ -305,6 +313,16 @@ fn a_waiting_command_hears_why_those_before_it_have_failed() {
 
         scene.tick_at(TIMEOUT);
         assert_eq!(writes[99].try_recv(), Ok(Err(ReplicaError::Refused(why))));
+    }
+}
+
+#[test]
+fn refused_commands_free_their_places_without_a_tick() {
+    let scene = Scene::new(Some(ME));
+    for _ in 0..100 {
+        let _write = scene.write();
+        let proposal = scene.seen.lock().proposed.pop().expect("it has got a place");
+        proposal.callback.refuse(Refusal::TooLarge { bytes: 4, max: 3 });
     }
 }
 

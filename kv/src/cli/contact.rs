@@ -4,13 +4,14 @@
 //! Any of them may be down, cut off or still starting, and one may be the new store itself. So we
 //! keep to the store that has answered, and turn to the others when it can't help.
 
-use std::net::Shutdown;
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Select, bounded};
 
 use super::supervise::ProcessEvent;
 use crate::client::connection::{AdminConnection, AskError, Credentials, SILENCE_MAX};
+use crate::client::dialer::{Dialer, Interrupt};
 
 pub(super) struct ClusterContact<'a> {
     pub(super) name: &'a str,
@@ -18,7 +19,10 @@ pub(super) struct ClusterContact<'a> {
     /// For connecting to a store, and for its answer to `PING`.
     pub(super) timeout: Duration,
     pub(super) signals: &'a Receiver<ProcessEvent>,
-    pub(super) kept: Option<AdminConnection>,
+    /// The store that has answered last, and when.
+    pub(super) answered: Option<(SocketAddr, Instant)>,
+    /// To that store, if it's still usable.
+    pub(super) connection: Option<AdminConnection>,
 }
 
 impl ClusterContact<'_> {
@@ -28,67 +32,61 @@ impl ClusterContact<'_> {
         &mut self,
         mut work: impl FnMut(&mut AdminConnection) -> Result<T, AskError>,
     ) -> Result<T, AskError> {
-        let (timeout, signals) = (self.timeout, self.signals);
+        let (timeout, kept) = (self.timeout, self.connection.take());
         let mut attempt = |mut connection: AdminConnection| {
-            let answer = until_signal(signals, &mut connection, |connection| {
-                connection.set_timeout(timeout)?;
-                connection.ask(&["PING"])?;
-                connection.set_timeout(SILENCE_MAX)?;
-                work(connection)
-            })?;
-            Ok::<_, AskError>((answer, connection))
+            connection.set_timeout(timeout)?;
+            connection.ask(&["PING"])?;
+            connection.set_timeout(SILENCE_MAX)?;
+            work(&mut connection).map(|answer| (answer, connection))
         };
 
-        let skipped = self.kept.as_ref().map(AdminConnection::peer);
-        let outcome = match self.kept.take().map(&mut attempt) {
-            Some(Err(error)) if error.is_local() && signals.is_empty() => {
-                AdminConnection::ask_in_turn(
-                    self.name,
-                    skipped,
-                    &self.credentials,
-                    timeout,
-                    attempt,
-                )
-                .map_err(|_| error)
-            }
-            Some(outcome) => outcome,
-            None => {
-                AdminConnection::ask_in_turn(self.name, None, &self.credentials, timeout, attempt)
-            }
-        };
+        let (answer, connection) = until_signal(self.signals, |interrupt| {
+            let dialer = self.dialer(interrupt);
+            let Some((at, since)) = self.answered else { return dialer.ask_in_turn(None, attempt) };
+            let outcome = match kept.inspect(|it| interrupt.watch(it.socket())) {
+                Some(connection) => attempt(connection),
+                None => dialer.ask_each(&[at], &mut attempt),
+            };
 
-        let (answer, connection) = outcome?;
-        self.kept = Some(connection);
+            match outcome {
+                // It may only need a moment to apply our previous step.
+                Err(error) if error.is_passing() && since.elapsed() < timeout => Err(error),
+                Err(error) if error.is_local() => {
+                    let outcome = dialer.ask_in_turn(Some(at), attempt);
+                    outcome.map_err(|other| if other.is_passing() { other } else { error })
+                }
+                outcome => outcome,
+            }
+        })?;
+
+        self.answered = Some((connection.peer(), Instant::now()));
+        self.connection = Some(connection);
         Ok(answer)
     }
 
     /// Sends a command whose failure doesn't matter, and doesn't wait long for the reply.
-    pub(super) fn ask_briefly(&mut self, words: &[&str]) -> Option<Vec<u8>> {
-        // A new connection has no rest of a download in it.
-        let kept = self.kept.take().map(|connection| connection.peer().to_string());
-        let name = kept.as_deref().unwrap_or(self.name);
-        let ask = |mut connection: AdminConnection| connection.ask(words);
-        AdminConnection::ask_in_turn(name, None, &self.credentials, self.timeout, ask).ok()
+    pub(super) fn ask_briefly(&self, words: &[&str]) -> Option<Vec<u8>> {
+        let (at, _) = self.answered?;
+        self.dialer(&Interrupt::default()).ask_each(&[at], |mut it| it.ask(words)).ok()
+    }
+
+    fn dialer<'a>(&'a self, interrupt: &'a Interrupt) -> Dialer<'a> {
+        Dialer { name: self.name, credentials: &self.credentials, timeout: self.timeout, interrupt }
     }
 }
 
-/// Runs `work`, and closes the connection if a signal arrives meanwhile.
-fn until_signal<T>(
-    signals: &Receiver<ProcessEvent>,
-    connection: &mut AdminConnection,
-    work: impl FnOnce(&mut AdminConnection) -> Result<T, AskError>,
-) -> Result<T, AskError> {
-    let socket = connection.closer()?;
+/// Runs `work`, and interrupts it if a signal arrives meanwhile.
+fn until_signal<T>(signals: &Receiver<ProcessEvent>, work: impl FnOnce(&Interrupt) -> T) -> T {
+    let interrupt = &Interrupt::default();
     std::thread::scope(|scope| {
         let (_working, ended) = bounded::<()>(0);
         scope.spawn(move || {
             let mut select = Select::new();
             select.recv(&ended);
             if select.recv(signals) == select.ready() {
-                // This fails if the store has closed it already.
-                let _ = socket.shutdown(Shutdown::Both);
+                interrupt.trigger();
             }
         });
-        work(connection)
+        work(interrupt)
     })
 }

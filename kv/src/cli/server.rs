@@ -25,10 +25,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::Receiver;
-use raftstore::StoreId;
 use raftstore::disk::{self, DirDisk, Disk, Route};
 use raftstore::identity::{IdentityError, Phase, StoreFile};
 use raftstore::transport::tcp::{TcpConfig, TcpTransport};
+use raftstore::{RegionId, StoreId};
 
 use super::args::{CliCommand, Invocation, ServeArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
@@ -45,7 +45,8 @@ use super::serve::{
 };
 use super::supervise::{ProcessEvent, patiently, until_stopped, watch_signals};
 use super::system;
-use crate::client::connection::{AdminConnection, AskError, Credentials, PING_TIMEOUT};
+use crate::client::connection::{AdminConnection, AskError, Credentials};
+use crate::client::dialer::PING_TIMEOUT;
 use crate::options::{ConnectArgs, has_host_name, reachable};
 use crate::server::backup::Extent;
 use crate::store::{RunningStore, StoreOptions, directory_opener};
@@ -134,33 +135,38 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let port = format!("listens on {}, and announces {announced}", transport.address());
     let remark = format!("For the other stores, it {port}\n");
     announce(&greeting(&running, &watched, &args.data, serve, &remark))?;
-    if peers.addresses().len() > 1 {
-        let (transport, wait) =
-            (Arc::downgrade(&transport), REACH_TIMEOUTS * serve.election_timeout);
-        let warn = move || warn_while_unreached(&transport, store, &port, wait);
-        thread::Builder::new().name("unreached".to_owned()).spawn(warn)?;
-    }
+    let weak = Arc::downgrade(&running[0]);
+    let wait = REACH_TIMEOUTS * serve.election_timeout;
+    let warn = move || warn_while_unreached(&weak, &transport, &port, wait);
+    thread::Builder::new().name("unreached".to_owned()).spawn(warn)?;
 
-    drop(transport);
     until_stopped(&running, &events, &ended)
 }
 
 /// Warns until another store has connected. A store that listens in the wrong place notices nothing
 /// else, since it may well reach the others.
 fn warn_while_unreached(
-    transport: &Weak<TcpTransport>,
-    store: StoreId,
+    store: &Weak<RunningStore>,
+    transport: &TcpTransport,
     port: &str,
     wait: Duration,
 ) {
-    thread::sleep(wait);
-    while transport.upgrade().is_some_and(|transport| !transport.was_reached()) {
-        log::warn!(
-            "no other store has connected to store {store}, which {port}. If they are running, they can't reach it \
-             there. Set --listen-peers to an address of this machine that they can reach, and check --advertise \
-             and the firewall"
-        );
-        thread::sleep(wait.max(Duration::from_secs(60)));
+    let mut warn_at = None;
+    while let Some(store) = store.upgrade().filter(|_| !transport.was_reached()) {
+        if store.node().stores(RegionId::FIRST).len() < 2 {
+            warn_at = None;
+        } else if *warn_at.get_or_insert(Instant::now() + wait) <= Instant::now() {
+            log::warn!(
+                "no other store has connected to store {}, which {port}. If they are running, they can't reach it \
+                 there. Set --listen-peers to an address of this machine that they can reach, and check --advertise \
+                 and the firewall",
+                store.store()
+            );
+            warn_at = Some(Instant::now() + Duration::from_secs(60));
+        }
+
+        drop(store);
+        thread::sleep(wait / 4);
     }
 }
 
@@ -228,7 +234,8 @@ fn join(
         // If the election timeout is long, the network is probably slow.
         timeout: PING_TIMEOUT.max(2 * args.serve.election_timeout),
         signals,
-        kept: None,
+        answered: None,
+        connection: None,
     };
 
     log::info!("asking {cluster} to add this store to its cluster");
@@ -365,6 +372,8 @@ fn take_state(
             outcome => Ok(outcome),
         };
         contact.ask(download).map_err(BackupError::from)??;
+        // The store closes the connection after a backup.
+        contact.connection = None;
 
         // If the data is from before we became a member, the store would conclude that
         // it was removed.

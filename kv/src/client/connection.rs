@@ -1,10 +1,9 @@
 //! The connection to a store, with password and TLS. [`RespLink`](super::RespLink) and all
 //! subcommands use it.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,17 +11,12 @@ use std::time::{Duration, Instant};
 use kv_db::internal::resp::put_command;
 use raftstore::transport::tls::{MaybeTlsStream, Session, Side, Tls, TlsError};
 
+use crate::client::dialer::{Dialer, Interrupt};
 use crate::client::read_reply;
 use crate::options::{ConnectArgs, read_password};
 
 /// For replies from the store.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
-
-/// By default, the system would try for two minutes.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A store answers `PING` in this time, unless it's frozen or still starting.
-pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The first byte of a TLS alert, which is how an encrypted store answers plain text.
 const TLS_ALERT: u8 = 21;
@@ -123,68 +117,12 @@ impl AdminConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<AdminConnection, AskError> {
-        AdminConnection::ask_in_turn(address, None, credentials, timeout, Ok)
+        let interrupt = &Interrupt::default();
+        Dialer { name: address, credentials, timeout, interrupt }.ask_in_turn(None, Ok)
     }
 
-    /// Connects to each address of a name except `skipped`, until `work` succeeds with one, or fails
-    /// in a way that another store can't change.
-    pub(crate) fn ask_in_turn<T>(
-        name: &str,
-        skipped: Option<SocketAddr>,
-        credentials: &Credentials,
-        timeout: Duration,
-        work: impl FnMut(AdminConnection) -> Result<T, AskError>,
-    ) -> Result<T, AskError> {
-        let found = name.to_socket_addrs();
-        let found = found.map_err(|source| AskError::Lost { address: name.to_owned(), source })?;
-        let addresses = found.filter(|address| Some(*address) != skipped).collect();
-        AdminConnection::ask_each(name, addresses, credentials, timeout, work)
-    }
-
-    fn ask_each<T>(
-        name: &str,
-        addresses: Vec<SocketAddr>,
-        credentials: &Credentials,
-        timeout: Duration,
-        mut work: impl FnMut(AdminConnection) -> Result<T, AskError>,
-    ) -> Result<T, AskError> {
-        // A silent address must not hold up the others. It gets its full time after them.
-        let has_several = addresses.len() > 1;
-        let first = if has_several { timeout.min(PING_TIMEOUT) } else { timeout };
-        let mut turns: VecDeque<_> = addresses.into_iter().map(|at| (at, first)).collect();
-
-        let mut failure: Option<AskError> = None;
-        while let Some((at, limit)) = turns.pop_front() {
-            let address = if has_several { format!("{name} ({at})") } else { name.to_owned() };
-            let mut is_accepted = false;
-            let opened = TcpStream::connect_timeout(&at, limit.min(CONNECT_TIMEOUT))
-                .map_err(|source| AskError::Lost { address: address.clone(), source })
-                .inspect(|_| is_accepted = true)
-                .and_then(|socket| AdminConnection::greet(address, socket, credentials, limit))
-                .and_then(|mut connection| {
-                    if limit < timeout {
-                        connection.ask(&["PING"])?;
-                        connection.set_timeout(timeout)?;
-                    }
-                    Ok(connection)
-                });
-            if limit < timeout && opened.as_ref().is_err_and(AskError::is_silence) {
-                turns.push_back((at, timeout));
-            }
-
-            match opened.and_then(&mut work) {
-                // A store that has accepted the connection has more to say than a closed port.
-                Err(error) if error.is_local() && is_accepted => failure = Some(error),
-                Err(error) if error.is_local() => _ = failure.get_or_insert(error),
-                outcome => return outcome,
-            }
-        }
-
-        let source = io::Error::new(io::ErrorKind::NotFound, "this host has no address");
-        Err(failure.unwrap_or(AskError::Lost { address: name.to_owned(), source }))
-    }
-
-    fn greet(
+    /// Begins a session on a socket that is connected.
+    pub(super) fn greet(
         address: String,
         socket: TcpStream,
         credentials: &Credentials,
@@ -249,9 +187,8 @@ impl AdminConnection {
         self.peer
     }
 
-    /// Returns a handle with which another thread can close the connection.
-    pub(crate) fn closer(&self) -> Result<TcpStream, AskError> {
-        self.stream.get_ref().socket().try_clone().map_err(|source| self.lost(source))
+    pub(crate) fn socket(&self) -> &TcpStream {
+        self.stream.get_ref().socket()
     }
 
     /// Sends a command and waits for the reply.
@@ -300,48 +237,5 @@ impl AdminConnection {
             _ => source,
         };
         AskError::Lost { address: self.address.clone(), source }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Read;
-    use std::net::TcpListener;
-
-    use super::*;
-
-    /// Returns the address of a store that answers `PING`, and then gives this reply.
-    fn store(reply: &'static str) -> SocketAddr {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        std::thread::spawn(move || {
-            for mut socket in listener.incoming().flatten() {
-                let mut command = [0; 64];
-                while let Ok(count @ 1..) = socket.read(&mut command) {
-                    let is_ping = command[..count].ends_with(b"PING\r\n");
-                    _ = socket.write_all(if is_ping { "+PONG\r\n" } else { reply }.as_bytes());
-                }
-            }
-        });
-        address
-    }
-
-    fn ask(addresses: &[SocketAddr]) -> Result<SocketAddr, String> {
-        let work = |mut it: AdminConnection| it.ask(&["WORK"]).map(|_| it.peer());
-        let credentials = Credentials::default();
-        AdminConnection::ask_each("name:1", addresses.to_vec(), &credentials, SILENCE_MAX, work)
-            .map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn the_addresses_of_a_name_are_tried_until_one_helps() {
-        let closed = SocketAddr::from(([127, 0, 0, 1], 0));
-        let starting = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (cut_off, healthy) = (store("-TRYAGAIN no leader\r\n"), store("+OK\r\n"));
-        assert_eq!(ask(&[closed, starting.local_addr().unwrap(), cut_off, healthy]), Ok(healthy));
-
-        let refusal = format!("name:1 ({cut_off}): TRYAGAIN no leader");
-        assert_eq!(ask(&[closed, cut_off, closed]), Err(refusal));
-        assert!(ask(&[store("-ERR wrong\r\n"), healthy]).unwrap_err().ends_with("ERR wrong"));
     }
 }

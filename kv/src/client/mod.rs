@@ -21,6 +21,7 @@
 //! whether a write may have been executed.
 
 pub(crate) mod connection;
+pub(crate) mod dialer;
 
 use std::io::{self, BufRead, Read};
 use std::net::SocketAddr;

@@ -346,8 +346,11 @@ fn a_store_answers_probes_while_it_waits_for_the_one_that_it_joins() {
 fn a_signal_ends_the_wait_for_a_store_that_does_not_answer() {
     let (dir, silent) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let address = silent.local_addr().unwrap().to_string();
+    let password = dir.path().join("password");
+    fs::write(&password, "secret").unwrap();
+    let password = password.to_str().unwrap();
     // With this timeout, the new store would wait for its answer longer than the test does.
-    let args = ["--join", &address, "--election-timeout", "60s"];
+    let args = ["--join", &address, "--election-timeout", "60s", "--password-file", password];
     let (mut new, log) = server(&dir.path().join("new"), &args);
 
     let (mut asking, _) = silent.accept().unwrap();

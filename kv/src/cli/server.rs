@@ -96,14 +96,16 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     }
     let (events, ended) = watch_signals(serve, &server)?;
     let watched = Probes::start(serve, 1, &ended)?;
+    // A signal interrupts a join by closing its connection.
+    let or_stopped = |error| if ended.is_empty() { error } else { RunError::Stopped };
     let launch = match (&args.join, known) {
-        (Some(address), None) => join(args, address, &mut note, &ended)?,
+        (Some(address), None) => join(args, address, &mut note, &ended).map_err(or_stopped)?,
         // This store was supposed to create a cluster, but never got around to it.
         (Some(address), Some(known))
             if known.standing.phase == Phase::New && note.get(REPAIRED).is_none() =>
         {
             clear(&args.data)?;
-            join(args, address, &mut note, &ended)?
+            join(args, address, &mut note, &ended).map_err(or_stopped)?
         }
         (_, known) => prepare(args, known.as_ref(), &mut note, &changes, &ended)?,
     };

@@ -94,8 +94,6 @@ pub(super) fn patiently<T, E: Display + Into<RunError>>(
     let mut period = RETRY_FIRST;
     loop {
         match attempt() {
-            // The signal may be what has interrupted the attempt.
-            Err(_) if !signals.is_empty() => {}
             Err(error) if is_passing(&error) && Instant::now() >= log_at => {
                 log::warn!("still trying to {purpose}: {error}");
                 log_at = Instant::now() + LOG_PERIOD;

@@ -1,11 +1,11 @@
 //! The program's log. Each message is one printable line, and repeated warnings are limited.
 
 use std::collections::HashMap;
-use std::time::Instant;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use parking_lot::Mutex;
 use raftstore::internal::RateLimit;
+use raftstore::platform::boot_time;
 
 use super::output::Console;
 use crate::text;
@@ -41,7 +41,7 @@ impl Log for Logger {
         let mut remark = String::new();
         if record.level() <= Level::Warn {
             let place = (record.file_static(), record.line());
-            match self.places.lock().entry(place).or_default().admit(Instant::now()) {
+            match self.places.lock().entry(place).or_default().admit(boot_time()) {
                 Some(text) => remark = text,
                 None => return,
             }

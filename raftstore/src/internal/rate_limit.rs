@@ -1,7 +1,7 @@
 //! The limit on repeated warnings. The server applies it to all of them. An application's logger may
 //! have none, so this crate also applies it to those that a stranger's connections cause.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Each place in the code logs at most this many warnings or errors per [`PERIOD`].
 const REPEATS_MAX: u64 = 5;
@@ -9,14 +9,14 @@ const PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct RateLimit {
-    began: Option<Instant>,
+    began: Option<Duration>,
     /// The messages since `began`, including those that were left out.
     count: u64,
 }
 
 impl RateLimit {
     /// Returns what to append to a message, or `None` to leave it out.
-    pub fn admit(&mut self, now: Instant) -> Option<String> {
+    pub fn admit(&mut self, now: Duration) -> Option<String> {
         let mut left_out = 0;
         if self.began.is_none_or(|began| now >= began + PERIOD) {
             left_out = self.count.saturating_sub(REPEATS_MAX);
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn repeats_are_left_out_and_counted() {
         let mut limit = RateLimit::default();
-        let now = Instant::now();
+        let now = Duration::from_secs(7);
 
         let logged: Vec<String> = (0..100).filter_map(|_| limit.admit(now)).collect();
         assert_eq!(logged[..4], ["", "", "", ""]);

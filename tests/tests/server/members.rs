@@ -362,14 +362,16 @@ fn a_signal_ends_the_wait_for_a_store_that_does_not_answer() {
 #[test]
 fn a_store_that_the_others_cannot_reach_names_its_addresses() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve().unwrap());
-    let [one, two, elsewhere] = [0, 1, 2].map(|k| format!("127.0.0.1:{}", ports.at(k)));
+    let at = |k| format!("127.0.0.1:{}", ports.at(k));
+    let [one, two, elsewhere] = [3, 4, 5].map(at);
     let peers = format!("1={one},2={two}");
-    let start = |id: &str, listen: &str| {
+    let start = |id: u16, listen: &str| {
+        let (clients, id) = (at(id), &id.to_string());
         let own = ["--id", id, "--listen-peers", listen, "--election-timeout", "100ms"];
-        let args = [&own[..], &["--peers", &peers, "--listen", "127.0.0.1:0"]].concat();
+        let args = [&own[..], &["--peers", &peers, "--listen", &clients]].concat();
         server(&dir.path().join(id), &args)
     };
-    let ((_one, _), (_two, log)) = (start("1", &one), start("2", &elsewhere));
+    let ((_one, _), (_two, log)) = (start(1, &one), start(2, &elsewhere));
 
     let port = format!("listens on {elsewhere}, and announces {two}");
     wait_for_text(&log, &format!("For the other stores, it {port}"));

@@ -3,12 +3,12 @@
 use std::io::{self, BufRead, IoSlice, Write};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustls::Connection;
 
 use crate::internal::RateLimit;
+use crate::platform::boot_time;
 
 /// Roughly what rustls needs for the keys and the smallest input buffer of a connection.
 const IDLE_BYTES: usize = 8 << 10;
@@ -123,7 +123,7 @@ impl Session {
     }
 
     fn fail(&self, why: String) -> io::Error {
-        if let Some(remark) = self.failures.lock().admit(Instant::now()) {
+        if let Some(remark) = self.failures.lock().admit(boot_time()) {
             log::warn!("a TLS connection has failed: {}: {why}{remark}", self.peer);
         }
         io::Error::other(why)

@@ -157,12 +157,7 @@ impl ServerCluster {
         was_sent
     }
 
-    /// From now on, drops all replies to forwarded requests, and all beats.
-    pub(crate) fn lose_replies(&self) {
-        self.network.add_filter(Arc::new(|_, _, packet| !matches!(packet, Packet::Reply { .. })));
-    }
-
-    /// From now on, drops all entries sent to a store, and the replies that carry the others' beats.
+    /// From now on, drops all entries sent to a store, and all replies, which also carry the others' beats.
     pub(crate) fn lose_entries_and_beats(&self, store: StoreId) {
         let is_append = |m: &PeerMessage| matches!(m.message.body, Body::AppendEntries { .. });
         self.network.add_filter(Arc::new(move |_, to, packet| match packet {

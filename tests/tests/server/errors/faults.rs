@@ -77,13 +77,13 @@ pub(crate) fn no_leader(told: &SeenErrors) {
     let mut cluster = ServerCluster::start(3, impatient);
     let unknown = until("a write whose answer is lost", || {
         cluster.heal();
-        let (_, follower) = cluster.leader_and_follower();
-        let mut client = cluster.client(follower);
-        cluster.lose_replies();
-        let reply = client.ask("SET forwarded yes");
+        let (leader, follower) = cluster.leader_and_follower();
+        // Either its reply or its entry would tell the follower the outcome.
+        cluster.lose_entries_and_beats(follower);
+        let reply = cluster.client(follower).ask("SET forwarded yes");
         // If the leader hasn't changed in the meantime, the write has succeeded.
         let is_late = reply.is_error("UNKNOWN ") && !reply.is_error("UNKNOWN the leader was lost");
-        (is_late && client.ask("GET forwarded").text() == "yes").then_some(reply)
+        (is_late && cluster.client(leader).ask("GET forwarded").text() == "yes").then_some(reply)
     });
     told.note("SET", unknown, &format!("UNKNOWN there was no result in time; {MAYBE}"));
 
@@ -123,11 +123,15 @@ pub(crate) fn no_leader(told: &SeenErrors) {
 pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
     let lost = until("a write whose leader is gone", || {
         // A new cluster, or the write of an earlier attempt could be mistaken for this one.
-        let cluster = ServerCluster::start(3, patient);
+        let cluster = ServerCluster::start(3, |options| {
+            patient(options);
+            // For half of this time, the follower still hopes to find the write in its log.
+            options.leader_timeout = Duration::from_secs(4);
+        });
         let (leader, follower) = cluster.leader_and_follower();
         let term = cluster.status(leader).term;
         let still_leads = || cluster.leader() == leader && cluster.status(leader).term == term;
-        cluster.lose_replies();
+        cluster.lose_entries_and_beats(follower);
         let mut client = cluster.client(follower);
         client.send(b"INCR n\r\n").unwrap();
         let mut witness = cluster.client(leader);
@@ -141,7 +145,7 @@ pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
         }
         cluster.break_connection(follower, leader);
         let reply = client.reply().unwrap();
-        reply.is_error("UNKNOWN ").then_some(reply)
+        reply.is_error("UNKNOWN the leader ").then_some(reply)
     });
     told.note("INCR", lost, &format!("UNKNOWN the leader was lost; {MAYBE}"));
 }

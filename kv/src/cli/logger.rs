@@ -1,11 +1,11 @@
 //! The program's log. Each message is one printable line, and repeated warnings are limited.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use parking_lot::Mutex;
 use raftstore::internal::RateLimit;
-use raftstore::platform::boot_time;
 
 use super::output::Console;
 use crate::text;
@@ -18,7 +18,8 @@ pub(super) fn install(console: Console, level: LevelFilter) {
         .format_timestamp_millis()
         .target(env_logger::Target::Pipe(Box::new(console)))
         .build();
-    if log::set_boxed_logger(Box::new(Logger { lines, places: Mutex::default() })).is_ok() {
+    let logger = Logger { lines, began: Instant::now(), places: Mutex::default() };
+    if log::set_boxed_logger(Box::new(logger)).is_ok() {
         log::set_max_level(level);
     }
 }
@@ -28,6 +29,7 @@ type Place = (Option<&'static str>, Option<u32>);
 
 struct Logger {
     lines: env_logger::Logger,
+    began: Instant,
     /// By place, because repeated messages differ in details such as a client's port.
     places: Mutex<HashMap<Place, RateLimit>>,
 }
@@ -41,7 +43,7 @@ impl Log for Logger {
         let mut remark = String::new();
         if record.level() <= Level::Warn {
             let place = (record.file_static(), record.line());
-            match self.places.lock().entry(place).or_default().admit(boot_time()) {
+            match self.places.lock().entry(place).or_default().admit(self.began.elapsed()) {
                 Some(text) => remark = text,
                 None => return,
             }

@@ -33,7 +33,6 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use raftstore::Unknown;
 use raftstore::internal::RateLimit;
-use raftstore::platform::boot_time;
 use raftstore::transport::tcp::break_when_dead;
 use raftstore::transport::tls::Side;
 
@@ -284,7 +283,7 @@ impl EventLoop {
     fn welcome(&mut self, mut socket: TcpStream, peer: std::net::SocketAddr) -> io::Result<()> {
         let clients_max = self.world.options.clients_max;
         if self.world.connected >= clients_max {
-            if let Some(remark) = self.rejections.admit(boot_time()) {
+            if let Some(remark) = self.rejections.admit(self.world.started.elapsed()) {
                 log::warn!(
                     "rejecting clients, since {clients_max} are already connected. To allow more, raise --max-clients and the \
                      limit on open files (`ulimit -n` or LimitNOFILE){remark}"

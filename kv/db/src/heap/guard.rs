@@ -26,7 +26,7 @@ const PATIENCE: u32 = 1000;
 const SLICE: Duration = Duration::from_millis(15);
 
 /// While new writes wait for a pass, its rests are this many times shorter. A follower gets entries
-/// all the same, and they must not outrun it.
+/// all the same, and they should not outrun it.
 const HASTE: u32 = 8;
 
 pub(crate) struct Guard {
@@ -102,9 +102,16 @@ impl Guard {
             return;
         }
         // No rule applies with more room than this, which saves the locks of a full reading.
-        if self.room() <= self.backlog_bytes {
+        while self.room() <= self.backlog_bytes {
             let usage = self.await_views(Some(of), 0, hurry);
-            self.close_gaps(engine, &usage);
+            let (_, is_follower) = of;
+            let must_wait = is_follower && usage.outruns_pass();
+            if must_wait {
+                self.rests_until = Instant::now();
+            }
+            if !(self.close_gaps(engine, &usage) && must_wait) {
+                break;
+            }
         }
         self.looked = Instant::now();
     }
@@ -156,15 +163,18 @@ impl Guard {
         }
     }
 
-    /// Runs a slice of the current pass, or of a new one if that is needed.
-    fn close_gaps(&mut self, engine: &mut MemEngine, usage: &Usage) {
+    /// Runs a slice of the current pass, or of a new one if that is needed. Returns whether only
+    /// the end of the slice has stopped it.
+    fn close_gaps(&mut self, engine: &mut MemEngine, usage: &Usage) -> bool {
         if self.pass.is_none() && usage.has_gaps_to_close() {
             let regions = engine.read(|state| state.regions());
             let regions = regions.iter().map(|it| (it.region.id, <_>::default())).collect();
             self.pass = Some(Pass { regions, gaps: Some(usage.gaps), freed: 0 });
         }
         let began = Instant::now();
-        let Some(pass) = self.pass.as_mut().filter(|_| began >= self.rests_until) else { return };
+        let Some(pass) = self.pass.as_mut().filter(|_| began >= self.rests_until) else {
+            return false;
+        };
 
         let Gauge { heap, refresh, .. } = &self.gauge;
         let gaps = || {
@@ -172,7 +182,10 @@ impl Guard {
             (heap.gaps)().cast_signed()
         };
         pass.freed += gaps();
-        while pass.step(engine, heap.large_bytes()) && began.elapsed() < SLICE {}
+        let mut can_go_on = pass.step(engine, heap.large_bytes());
+        while can_go_on && began.elapsed() < SLICE {
+            can_go_on = pass.step(engine, heap.large_bytes());
+        }
         pass.freed -= gaps();
         let haste = if usage.waits_for_gaps() { HASTE } else { 1 };
         self.rests_until = Instant::now() + began.elapsed().max(SLICE) / haste;
@@ -183,6 +196,7 @@ impl Guard {
         {
             heap.state.lock().lasting_gaps = gaps;
         }
+        can_go_on && self.pass.is_some()
     }
 }
 

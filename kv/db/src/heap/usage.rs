@@ -74,6 +74,12 @@ impl Usage {
         self.holder.is_none() && self.has_gaps_to_close() && self.exceeds(self.load(), SPARE)
     }
 
+    /// Returns whether a follower's entries must wait for the end of a pass, which frees most pages
+    /// only then. A leader that has finished its own pass takes writes again.
+    pub(super) fn outruns_pass(&self) -> bool {
+        self.waits_for_gaps() && self.exceeds(self.load(), LAST)
+    }
+
     /// Returns why not even a write that adds no data can be taken: a view would keep the old value.
     pub(crate) fn emergency(&self) -> Option<Error> {
         let is_urgent = self.views_hold_much() && self.exceeds(self.load(), LAST);

@@ -210,6 +210,22 @@ fn ticks_that_have_piled_up_find_the_pass_at_rest() {
 }
 
 #[test]
+fn only_a_follower_in_the_last_resort_waits_for_a_whole_pass() {
+    for (is_follower, gaps, has_waited) in [(true, 31, true), (true, 30, false), (false, 31, false)]
+    {
+        let (mut engine, mut guard) = store(&heap());
+        let last = value(&engine, KEYS - 1).as_ptr();
+        guard.rests_until += Duration::from_secs(3600);
+        ALLOCATOR.set((90, gaps));
+
+        // The guard only looks once per millisecond.
+        std::thread::sleep(Duration::from_millis(1));
+        guard.check(&mut engine, (ID, is_follower), &|| {});
+        assert_eq!(value(&engine, KEYS - 1).as_ptr() != last, has_waited, "{is_follower}, {gaps}");
+    }
+}
+
+#[test]
 fn a_value_is_copied_if_it_shares_the_allocators_pages() {
     let sizes: [(fn() -> usize, _); 2] = [(|| 4 << 10, false), (|| 64 << 10, true)];
     for (page_bytes, is_copied) in sizes {

@@ -20,7 +20,7 @@ use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::rows::{session_ids, watches};
 
 /// More entries than a survivor can have missed.
-pub(crate) const ENTRIES_SKIPPED: u64 = 1 << 40;
+const ENTRIES_SKIPPED: u64 = 1 << 40;
 
 /// The same for the ids and plans of the directory. Operators have to type the ids.
 const IDS_SKIPPED: u64 = 100_000;

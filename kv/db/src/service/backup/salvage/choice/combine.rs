@@ -125,7 +125,7 @@ impl Candidates {
             !going_on.contains(&home) && row.is_none_or(|row| has_lost_voter(&row.region))
         };
         let stranded = self.newest.values().filter(|replica| {
-            let waits = self.open_merges(replica, older).any(is_stuck);
+            let waits = self.open_merges(replica).any(is_stuck);
             waits || !going_on.contains(&replica.id())
         });
         self.handed_down = stranded.map(Replica::id).collect();

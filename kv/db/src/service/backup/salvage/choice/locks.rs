@@ -13,7 +13,6 @@ use crate::command::step::{Lock, Scope, Ticket};
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::engine::{MemEngine, RegionData, RegionState};
 use crate::machine::execute;
-use crate::machine::repaired::ENTRIES_SKIPPED;
 
 /// The replica of each region that the backup uses: that of the newest layer which has keys left for it.
 pub(super) type Homes<'a> = BTreeMap<RegionId, &'a Replica>;
@@ -57,23 +56,12 @@ impl Candidates {
         })
     }
 
-    /// Returns the neighbors that may have absorbed a region in one of the `older` layers.
-    pub(super) fn open_merges(
-        &self,
-        replica: &Replica,
-        older: &[Candidates],
-    ) -> impl Iterator<Item = RegionId> {
+    /// Returns the neighbors that may have absorbed a region.
+    pub(super) fn open_merges(&self, replica: &Replica) -> impl Iterator<Item = RegionId> {
         locks(replica).filter_map(|(ticket, home, saved)| {
             let lock = saved.lock();
-            let is_open = lock.scope == Scope::Merge && !self.is_aborted(ticket, home, &lock);
-            (is_open && !older.iter().all(|it| it.ends_before(ticket))).then_some(home)
+            (lock.scope == Scope::Merge && !self.is_aborted(ticket, home, &lock)).then_some(home)
         })
-    }
-
-    /// Returns whether this layer has seen no repair, while the lock was taken after one.
-    fn ends_before(&self, ticket: Ticket) -> bool {
-        let is_older = |it: &Replica| ledger::offset(&it.data) + ENTRIES_SKIPPED <= ticket.index;
-        self.layer.fenced.is_empty() && self.newest.values().all(is_older)
     }
 
     fn is_committed(&self, ticket: Ticket, home: RegionId) -> bool {

@@ -99,21 +99,6 @@ fn a_region_that_waits_for_a_merge_only_gives_way_to_a_lost_neighbor() {
 }
 
 #[test]
-fn a_merge_between_two_repairs_does_not_wait_for_the_stores_from_before_the_first() {
-    // The neighbor was on store 2, which the second repair has given up, and whose directory is missing.
-    let (home, on_conflict) = (Home::Locked(HOME), OnConflict::Fail);
-    let lock = Lock { time: 0, home, version: 3, scope: Scope::Merge, on_conflict, share: &[] };
-    let waiting = changed(alone_on(1, right(TWICE, "new")), |batch| {
-        ledger::add_lock(batch, (1 << 40) + 5, &lock, &Claim::of_lock(&lock));
-    });
-
-    let first = vec![alone_on(3, merged((2, 9), "lost"))];
-    let salvaged = after_repair([(&[2, 3], vec![waiting]), (&[], first)]);
-    assert_eq!(pairs(&salvaged), "a=lost n=new z=new");
-    assert!(salvaged.warnings.contains(&keys("m", "", Risk::Merging)));
-}
-
-#[test]
 fn each_key_comes_from_the_last_of_three_histories_in_which_it_went_on() {
     let parent = alone_on(2, left(ONCE, "parent"));
     let parent = Replica { heirs: vec![alone_on(2, right((1, 1), "heir"))], ..parent };

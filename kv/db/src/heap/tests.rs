@@ -211,9 +211,11 @@ fn ticks_that_have_piled_up_find_the_pass_at_rest() {
 
 #[test]
 fn only_a_follower_in_the_last_resort_waits_for_a_whole_pass() {
-    for (is_follower, gaps, has_waited) in [(true, 31, true), (true, 30, false), (false, 31, false)]
+    for (is_follower, gaps, has_waited) in [(true, 29, true), (true, 28, false), (false, 31, false)]
     {
-        let (mut engine, mut guard) = store(&heap());
+        // Without the entries that may arrive, the last resort would begin at 31.
+        let (mut engine, _) = store(&heap());
+        let mut guard = Guard::new(gauge(&heap()), &engine, 2 * MIB);
         let last = value(&engine, KEYS - 1).as_ptr();
         guard.rests_until += Duration::from_secs(3600);
         ALLOCATOR.set((90, gaps));

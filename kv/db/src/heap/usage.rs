@@ -74,10 +74,10 @@ impl Usage {
         self.holder.is_none() && self.has_gaps_to_close() && self.exceeds(self.load(), SPARE)
     }
 
-    /// Returns whether a follower's entries must wait for the end of a pass, which frees most pages
-    /// only then. A leader that has finished its own pass takes writes again.
-    pub(super) fn outruns_pass(&self) -> bool {
-        self.waits_for_gaps() && self.exceeds(self.load(), LAST)
+    /// Returns whether a follower's entries must wait for the end of a pass, if `backlog` bytes of them may
+    /// arrive meanwhile. A pass frees most pages only then, and the leader may have finished its own.
+    pub(super) fn outruns_pass(&self, backlog: u64) -> bool {
+        self.waits_for_gaps() && self.exceeds(self.load().saturating_add(backlog), LAST)
     }
 
     /// Returns why not even a write that adds no data can be taken: a view would keep the old value.

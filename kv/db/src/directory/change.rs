@@ -11,6 +11,9 @@ use super::{
     BOUND_BYTES_MAX, Directory, FIRST_END, Header, REGIONS_MAX, Row, Standing, Zone, child_of,
 };
 
+/// More ids and plans than the survivor of a repair can have missed. Operators have to type the ids.
+const IDS_SKIPPED: u64 = 100_000;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// Creates the row of the first region. From here on, routers look up every key.
@@ -134,12 +137,19 @@ impl Directory {
     }
 
     /// Raises the next id and the numbers of all plans after a repair, and returns the changed rows.
-    pub(crate) fn skip(&mut self, by: u64) -> Vec<RegionId> {
+    pub(crate) fn skip(&mut self, era: u64) -> Vec<RegionId> {
+        let by = era * IDS_SKIPPED;
         self.header.next_id += by;
 
         let rows: Vec<_> = self.rows().skip(1).cloned().collect();
         rows.iter().for_each(|row| self.put(Row { plan: row.plan + by, ..Row::clone(row) }));
         rows.iter().map(|row| row.region.id).collect()
+    }
+
+    /// Returns whether a region got its id after a repair that this directory hasn't seen.
+    pub(crate) fn is_skipped_by(&self, id: RegionId) -> bool {
+        // The survivor that skipped may have lagged behind this directory.
+        id.0.saturating_sub(self.header.next_id) > IDS_SKIPPED / 2
     }
 
     fn take_id(&mut self) -> u64 {

@@ -22,9 +22,6 @@ use crate::engine::rows::{session_ids, watches};
 /// More entries than a survivor can have missed.
 const ENTRIES_SKIPPED: u64 = 1 << 40;
 
-/// The same for the ids and plans of the directory. Operators have to type the ids.
-const IDS_SKIPPED: u64 = 100_000;
-
 /// Tells all waiting clients that their outcome is unknown, if this is the entry of a repair. Their
 /// proposals look stale, but the lost stores may have committed them, with effects in other regions.
 /// The same goes for the requests that this store has forwarded.
@@ -57,7 +54,7 @@ impl Applying<'_> {
 
         if self.region.id == RegionId::FIRST {
             self.news.changed.extend(self.shared.change_directory(|directory| {
-                let changed = directory.skip(era * IDS_SKIPPED);
+                let changed = directory.skip(era);
                 ledger::write_directory(batch, directory, &changed);
                 changed
             }));

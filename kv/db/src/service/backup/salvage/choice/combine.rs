@@ -1,7 +1,7 @@
 //! Makes one backup from the candidates of all [layers](crate::service::backup::salvage::layers).
 //!
 //! 1. The newest layer provides the keys of each region that [goes on](Candidates::goes_on) in it, or
-//!    that has been repaired since the next layer had it.
+//!    that the next layer [predates](Candidates::predates).
 //! 2. Its other replicas compete in the next layer, which fills the gaps in the same way.
 //! 3. The last layer uses all that it has. Without a repair, that is the only one.
 //!
@@ -125,7 +125,7 @@ impl Candidates {
             !going_on.contains(&home) && row.is_none_or(|row| has_lost_voter(&row.region))
         };
         let stranded = self.newest.values().filter(|replica| {
-            let waits = self.open_merges(replica).any(is_stuck);
+            let waits = !older[0].cannot_know(replica) && self.open_merges(replica).any(is_stuck);
             waits || !going_on.contains(&replica.id())
         });
         self.handed_down = stranded.map(Replica::id).collect();
@@ -148,11 +148,17 @@ impl Candidates {
         }
     }
 
-    /// Returns whether a replica's region has been repaired since this layer had it. Then nothing here
+    /// Returns whether a replica's region has been repaired since this layer had it, or is new. Then nothing here
     /// is newer, even if the replica lags, or has lost its majority again. Each repair raises the offset.
     fn predates(&self, replica: &Replica) -> bool {
         let own = self.newest.get(&replica.id());
         own.is_some_and(|own| ledger::offset(&own.data) < ledger::offset(&replica.data))
+            || self.cannot_know(replica)
+    }
+
+    /// Returns whether a replica's region was created after a later repair, so that nothing here has absorbed it.
+    fn cannot_know(&self, replica: &Replica) -> bool {
+        !self.newest.contains_key(&replica.id()) && self.directory.is_skipped_by(replica.id())
     }
 
     /// Returns whether a replica is up to date, and doesn't depend on the stores of older layers.

@@ -99,6 +99,24 @@ fn a_region_that_waits_for_a_merge_only_gives_way_to_a_lost_neighbor() {
 }
 
 #[test]
+fn a_region_from_between_two_repairs_never_gives_way_to_the_stores_from_before_the_first() {
+    // The second repair has given up store 2, whose directory is missing.
+    for (id, expected) in [(100_004, "a=lost n=new z=new"), (4, "a=lost n=lost z=lost")] {
+        let region = || replica(id, 3, ["m", ""], (2, 7), "new");
+        let (home, on_conflict) = (Home::Locked(HOME), OnConflict::Fail);
+        let lock = Lock { time: 0, home, version: 3, scope: Scope::Merge, on_conflict, share: &[] };
+        let waiting = changed(alone_on(1, region()), |batch| {
+            ledger::add_lock(batch, 5, &lock, &Claim::of_lock(&lock));
+        });
+
+        for own in [waiting, alone_on(2, region())] {
+            let first = vec![alone_on(3, merged((2, 9), "lost"))];
+            assert_eq!(pairs(&after_repair([(&[2, 3], vec![own]), (&[], first)])), expected);
+        }
+    }
+}
+
+#[test]
 fn each_key_comes_from_the_last_of_three_histories_in_which_it_went_on() {
     let parent = alone_on(2, left(ONCE, "parent"));
     let parent = Replica { heirs: vec![alone_on(2, right((1, 1), "heir"))], ..parent };

@@ -224,7 +224,6 @@ impl LossRun<'_> {
     fn lose_again(&mut self) -> Result<(), String> {
         let earlier = self.survivors();
         self.calm_from = None;
-        self.sim().forget_undone_splits();
         self.run.cluster.must_join(None);
         self.work(ms(400))?;
 
@@ -412,6 +411,11 @@ impl LossRun<'_> {
             if id == RegionId::FIRST { "first region repaired" } else { "other region repaired" },
             1,
         );
+        // The first region may split again at once.
+        if id == RegionId::FIRST && self.sim().forget_undone_splits() > 0 {
+            self.count("first split undone", 1);
+        }
+
         let survivors = self.survivors();
         let sim = self.run.cluster.sim_mut().ok_or("not a simulation")?;
         let statuses = survivors.iter().filter_map(|store| sim.status(*store, id));
@@ -482,9 +486,6 @@ impl LossRun<'_> {
         if is_whole {
             // Without a repair, the lost stores are still members, and a move could pick them.
             self.has_regions &= findings.progress == Progress::Done;
-            if self.sim().forget_undone_splits() > 0 {
-                self.count("first split undone", 1);
-            }
             // A store that joins now has never heard of the lost ones.
             if findings.progress == Progress::Done && self.run.plan.seed % 8 == 4 {
                 self.run.cluster.must_join(None);

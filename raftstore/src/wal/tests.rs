@@ -300,6 +300,7 @@ fn w13_collecting_terminates() {
 }
 
 /// Idle groups hold a little more than half of each segment, so no two of them fit into one.
+/// Each segment also loses a quarter to its header.
 #[test]
 fn copies_leave_no_gaps_that_keep_the_log_above_its_bound() {
     let disk = SimDisk::new(1);
@@ -311,7 +312,7 @@ fn copies_leave_no_gaps_that_keep_the_log_above_its_bound() {
 
     let idle = (2..30).map(|region| one(region, 1, 1, 60, 100));
     idle.for_each(|record| put(&mut wal, record));
-    for index in 1..200 {
+    for index in 1..2000 {
         put(&mut wal, busy(index));
         wal.sync().expect("syncs");
         wal.preparer().prepare().expect("prepares");

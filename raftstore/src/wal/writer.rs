@@ -117,7 +117,10 @@ impl Wal {
         self.index.read().check(groups)?;
         let bytes = self.write(groups, false)?;
         self.stats.batches += 1;
-        self.credit += 2 * bytes;
+        // If headers take a quarter of each segment, a round of copies frees less than half of its size.
+        let is_cramped =
+            4 * self.active.header.first_offset() as u64 >= self.options.segment_bytes();
+        self.credit += if is_cramped { 4 } else { 2 } * bytes;
         Ok(self.appended)
     }
 

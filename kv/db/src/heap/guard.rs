@@ -105,7 +105,7 @@ impl Guard {
         while self.room() <= self.backlog_bytes {
             let usage = self.await_views(Some(of), 0, hurry);
             let (_, is_follower) = of;
-            let must_wait = is_follower && usage.outruns_pass(self.backlog_bytes);
+            let must_wait = is_follower && usage.outruns_pass();
             if must_wait {
                 self.rests_until = Instant::now();
             }

@@ -5,12 +5,12 @@
 //! 1. A *view*, such as that of a checkpoint, holds the values and tree nodes that writes replace,
 //!    until its reader has passed them. **Entries only wait while views hold much.**
 //! 2. Deletes leave *gaps* in the allocator's pages, which only serve values of the same size. A
-//!    *pass* closes them in the background. **Only new writes wait for it, and only if it helps.**
+//!    *pass* closes them in the background. **New writes wait for it, but only if it helps.**
 //!
 //! | what waits | for views | for gaps |
 //! |---|---|---|
 //! | a write that may add data | at a tenth over the limit, or if keys added meanwhile may have filled the store | at a tenth over the limit |
-//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | for each slice of a pass, and on a follower for all of it in the last resort, with those entries |
+//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | for each slice of a pass, and on a follower for all of it in the last resort |
 //! | a read | only through an entry that it must see | the same |
 //!
 //! These thresholds for views don't count gaps. The *last resort* counts both, and begins at a seventh

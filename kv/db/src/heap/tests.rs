@@ -211,11 +211,9 @@ fn ticks_that_have_piled_up_find_the_pass_at_rest() {
 
 #[test]
 fn only_a_follower_in_the_last_resort_waits_for_a_whole_pass() {
-    for (is_follower, gaps, has_waited) in [(true, 29, true), (true, 28, false), (false, 31, false)]
+    for (is_follower, gaps, has_waited) in [(true, 27, true), (true, 26, false), (false, 31, false)]
     {
-        // Without the entries that may arrive, the last resort would begin at 31.
-        let (mut engine, _) = store(&heap());
-        let mut guard = Guard::new(gauge(&heap()), &engine, 2 * MIB);
+        let (mut engine, mut guard) = store(&heap());
         let last = value(&engine, KEYS - 1).as_ptr();
         guard.rests_until += Duration::from_secs(3600);
         ALLOCATOR.set((90, gaps));
@@ -225,6 +223,11 @@ fn only_a_follower_in_the_last_resort_waits_for_a_whole_pass() {
         guard.check(&mut engine, (ID, is_follower), &|| {});
         assert_eq!(value(&engine, KEYS - 1).as_ptr() != last, has_waited, "{is_follower}, {gaps}");
     }
+
+    // A large store has more room, and its pass would hold up the entries for much longer.
+    let large = |gaps| Usage { max: 1000 * MIB, used: 900 * MIB, gaps, ..Usage::default() };
+    assert!(large(300 * MIB).waits_for_gaps() && !large(300 * MIB).outruns_pass());
+    assert!(large(302 * MIB).outruns_pass());
 }
 
 #[test]

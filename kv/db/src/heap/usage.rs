@@ -22,6 +22,9 @@ const FEW_GAPS: u64 = 32;
 const ORDINARY_GAPS: u64 = 16;
 const ORDINARY_GAP_BYTES_MIN: u64 = 4 << 20;
 
+/// Stacks and the allocator's tables take about this much at any limit, which a small store can't spare.
+const FIXED_BYTES: u64 = 4 << 20;
+
 /// New keys take more than their size, by up to this fraction of it.
 const KEY_OVERHEAD: u64 = 2;
 
@@ -74,10 +77,10 @@ impl Usage {
         self.holder.is_none() && self.has_gaps_to_close() && self.exceeds(self.load(), SPARE)
     }
 
-    /// Returns whether a follower's entries must wait for the end of a pass, if `backlog` bytes of them may
-    /// arrive meanwhile. A pass frees most pages only then, and the leader may have finished its own.
-    pub(super) fn outruns_pass(&self, backlog: u64) -> bool {
-        self.waits_for_gaps() && self.exceeds(self.load().saturating_add(backlog), LAST)
+    /// Returns whether a follower's entries must wait for the end of a pass, which frees most pages
+    /// only then. A leader that has finished its own pass takes writes again.
+    pub(super) fn outruns_pass(&self) -> bool {
+        self.waits_for_gaps() && self.exceeds(self.load().saturating_add(FIXED_BYTES), LAST)
     }
 
     /// Returns why not even a write that adds no data can be taken: a view would keep the old value.

@@ -40,8 +40,8 @@ impl Wal {
     /// files are kept for reuse. A store with a large state keeps more of them on top of that limit,
     /// since it needs them again before its next checkpoint.
     ///
-    /// At most two bytes are copied for each new one, or four in tiny segments. Otherwise, this might never end if copying
-    /// doesn't free any space (e.g. because every entry is larger than half a segment).
+    /// At most two bytes are copied for each new one, or four in tiny segments. Otherwise, this might
+    /// never end if copying doesn't free any space (e.g. because every entry is larger than half a segment).
     ///
     /// Damaged entries are never copied. Their segment stays, and this fails with
     /// [`WalError::Corrupt`].

@@ -1,7 +1,7 @@
 //! Makes one backup from the candidates of all [layers](crate::service::backup::salvage::layers).
 //!
 //! 1. The newest layer provides the keys of each region that [goes on](Candidates::goes_on) in it, or
-//!    that the next layer [predates](Candidates::predates).
+//!    that has been repaired since the next layer had it.
 //! 2. Its other replicas compete in the next layer, which fills the gaps in the same way.
 //! 3. The last layer uses all that it has. Without a repair, that is the only one.
 //!
@@ -148,15 +148,15 @@ impl Candidates {
         }
     }
 
-    /// Returns whether a replica's region has been repaired since this layer had it, or is new. Then nothing here
+    /// Returns whether a replica's region has been repaired since this layer had it. Then nothing here
     /// is newer, even if the replica lags, or has lost its majority again. Each repair raises the offset.
     fn predates(&self, replica: &Replica) -> bool {
         let own = self.newest.get(&replica.id());
         own.is_some_and(|own| ledger::offset(&own.data) < ledger::offset(&replica.data))
-            || self.cannot_know(replica)
     }
 
-    /// Returns whether a replica's region was created after a later repair, so that nothing here has absorbed it.
+    /// Returns whether a replica's region was created after a later repair. Then nothing here has
+    /// absorbed it, or has more of its log.
     fn cannot_know(&self, replica: &Replica) -> bool {
         !self.newest.contains_key(&replica.id()) && self.directory.is_skipped_by(replica.id())
     }
@@ -181,6 +181,7 @@ impl Candidates {
                 && (!is_newer(store) || self.has_log(store, replica))
         };
         has_majority(&region.conf, |id| region.peer(id).is_some_and(|peer| votes(peer.store)))
+            || older[0].cannot_know(replica)
     }
 
     /// Makes a spare of the replica whose log a newer layer has continued without a repair. Its last

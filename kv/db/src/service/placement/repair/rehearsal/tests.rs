@@ -169,7 +169,7 @@ impl Cluster<'_> {
             return Ok(None);
         }
         self.first = self.forced(&self.first);
-        self.directory.skip(1000);
+        self.directory.skip(1);
         self.drop_unnamed();
 
         let (mut fates, mut is_busy) = (Vec::new(), true);

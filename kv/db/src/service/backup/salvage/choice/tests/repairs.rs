@@ -117,6 +117,14 @@ fn a_region_from_between_two_repairs_never_gives_way_to_the_stores_from_before_t
 }
 
 #[test]
+fn a_region_from_between_two_repairs_still_gives_way_to_the_one_that_has_absorbed_it() {
+    let stale = alone_on(2, replica(100_004, 3, ["m", ""], (2, 7), "stale"));
+    let own = vec![stale, alone_on(2, merged((2, 9), "new"))];
+    let first = vec![alone_on(3, unsplit((2, 5), "lost"))];
+    assert_eq!(pairs(&after_repair([(&[2, 3], own), (&[], first)])), "a=new n=new z=new");
+}
+
+#[test]
 fn each_key_comes_from_the_last_of_three_histories_in_which_it_went_on() {
     let parent = alone_on(2, left(ONCE, "parent"));
     let parent = Replica { heirs: vec![alone_on(2, right((1, 1), "heir"))], ..parent };

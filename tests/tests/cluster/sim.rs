@@ -133,10 +133,13 @@ fn a_repair_copes_with_survivors_that_lose_power() {
     }
 }
 
+/// In this seed, the id of the lost region is in use again before the repair is done.
 #[test]
-#[ignore = "long"]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {
-    run_until_seen(std::iter::once(1_100_808_341_663), &["first split undone"]);
+    let (seed, cuts) = (1_099_512_404_984, chaos::Cuts { chaos_ms: Some(0), ..<_>::default() });
+    let report = chaos::run_less(seed, &cuts, chaos::RECENT_EVENTS);
+    let report = report.unwrap_or_else(|found| fail(seed, &found));
+    assert!(report.injected.contains_key("first split undone"), "{:?}", report.injected);
 }
 
 /// In this seed, the sync of a checkpoint fails on a store whose pinned regions all need snapshots.

@@ -80,6 +80,11 @@ impl Keys {
         self.bytes.capacity()
     }
 
+    /// Gives the buffer this size, which must hold the keys.
+    pub(super) fn grow_to(&mut self, capacity: usize) {
+        self.bytes.reserve_exact(capacity - self.bytes.len());
+    }
+
     pub(super) fn get(&self, at: usize) -> &[u8] {
         &self.bytes[self.start(at)..self.ends[at] as usize]
     }

@@ -79,6 +79,7 @@ use crate::engine::data::DataBuilder;
 pub(crate) use crate::engine::data::RegionData;
 pub(crate) use crate::engine::draining::DrainingView;
 use crate::engine::draining::Views;
+pub(crate) use crate::engine::tree::Repacking;
 use crate::engine::tree::{Stats, stats_of};
 pub(crate) use crate::engine::value::Value;
 
@@ -318,12 +319,12 @@ impl MemEngine {
         self.shared.lock().memory()
     }
 
-    /// Copies the next part of a region's data to new memory, except for values of `large_bytes` or more.
+    /// Copies the next part of a region's data to new memory.
     pub(crate) fn repack(
         &mut self,
         id: RegionId,
         at: &mut RepackCursor,
-        large_bytes: usize,
+        how: &mut Repacking,
     ) -> Repacked {
         let EngineState { content, live, .. } = &mut *self.shared.lock();
         if content.select(id).is_none() {
@@ -333,7 +334,7 @@ impl MemEngine {
         for tree in content.current_data.trees_mut().skip(at.tree) {
             let last = tree.key_at(tree.before(&at.key).bytes + REPACK_BYTES).map(<[u8]>::to_vec);
             // Without a snapshot, nothing says that the other owner of a node will ever release it.
-            if tree.repack(&at.key, last.as_deref(), large_bytes) && Arc::strong_count(live) > 1 {
+            if tree.repack(&at.key, last.as_deref(), how) && Arc::strong_count(live) > 1 {
                 return Repacked::Shared;
             }
             if let Some(last) = last {

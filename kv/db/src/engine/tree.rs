@@ -39,6 +39,7 @@ use std::{ops, slice};
 use crate::engine::keys::{Keys, Slots, WIDTH_MIN};
 use crate::engine::value::Value;
 pub(crate) use builder::TreeBuilder;
+pub(crate) use repack::Repacking;
 
 /// Approximate memory per key, in addition to the key and value. This includes an allocation for
 /// the value, and the unused part of nodes.

@@ -13,7 +13,7 @@ use raftstore::RegionId;
 use super::Gauge;
 use super::usage::Usage;
 use crate::command::answer::MemoryHolder::Checkpoint;
-use crate::engine::{MemEngine, MemReader, RepackCursor, Repacked};
+use crate::engine::{MemEngine, MemReader, RepackCursor, Repacked, Repacking};
 
 /// The time between two looks at the memory. A thread can only copy a few megabytes in it.
 const LOOK: Duration = Duration::from_millis(1);
@@ -50,6 +50,8 @@ struct Pass {
     gaps: Option<u64>,
     /// What its own slices have freed, so that writes in between don't change the verdict.
     freed: i64,
+    /// What it has taken off the leaves. That makes new gaps, which the next pass can close.
+    trimmed: u64,
 }
 
 impl fmt::Debug for Guard {
@@ -169,7 +171,7 @@ impl Guard {
         if self.pass.is_none() && usage.has_gaps_to_close() {
             let regions = engine.read(|state| state.regions());
             let regions = regions.iter().map(|it| (it.region.id, <_>::default())).collect();
-            self.pass = Some(Pass { regions, gaps: Some(usage.gaps), freed: 0 });
+            self.pass = Some(Pass { regions, gaps: Some(usage.gaps), freed: 0, trimmed: 0 });
         }
         let began = Instant::now();
         let Some(pass) = self.pass.as_mut().filter(|_| began >= self.rests_until) else {
@@ -181,18 +183,22 @@ impl Guard {
             refresh();
             (heap.gaps)().cast_signed()
         };
+        let (large_bytes, may_trim) = (heap.large_bytes(), usage.has_room_to_trim());
+        let mut how = Repacking { large_bytes, may_trim, trimmed_bytes: 0 };
         pass.freed += gaps();
-        let mut can_go_on = pass.step(engine, heap.large_bytes());
+        let mut can_go_on = pass.step(engine, &mut how);
         while can_go_on && began.elapsed() < SLICE {
-            can_go_on = pass.step(engine, heap.large_bytes());
+            can_go_on = pass.step(engine, &mut how);
         }
         pass.freed -= gaps();
+        pass.trimmed += how.trimmed_bytes as u64;
+
         let haste = if usage.waits_for_gaps() { HASTE } else { 1 };
         self.rests_until = Instant::now() + began.elapsed().max(SLICE) / haste;
 
-        if let Some(Pass { gaps: Some(gaps), freed, .. }) =
+        if let Some(Pass { gaps: Some(gaps), freed, trimmed, .. }) =
             self.pass.take_if(|pass| pass.regions.is_empty())
-            && usage.is_futile(freed.try_into().unwrap_or(0))
+            && usage.is_futile(trimmed.max(freed.try_into().unwrap_or(0)))
         {
             heap.state.lock().lasting_gaps = gaps;
         }
@@ -202,12 +208,12 @@ impl Guard {
 
 impl Pass {
     /// Copies the next values, and returns whether it can go on.
-    fn step(&mut self, engine: &mut MemEngine, large_bytes: usize) -> bool {
+    fn step(&mut self, engine: &mut MemEngine, how: &mut Repacking) -> bool {
         let Some((region, cursor)) = self.regions.front_mut() else { return false };
 
         // An allocator gives a thread the memory that it has freed last, wherever that is. A new
         // thread has none, and returns its own when it ends.
-        let mut step = || engine.repack(*region, cursor, large_bytes);
+        let mut step = || engine.repack(*region, cursor, how);
         let apart = thread::scope(|scope| {
             let thread = thread::Builder::new().name("repack".into());
             let joined = thread.spawn_scoped(scope, &mut step).ok()?.join();

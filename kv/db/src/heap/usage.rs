@@ -114,6 +114,11 @@ impl Usage {
         self.load() > self.max && self.excess_gaps() > self.max / FEW_GAPS
     }
 
+    /// Returns whether a pass may take more pages for a while, in order to free more in the end.
+    pub(super) fn has_room_to_trim(&self) -> bool {
+        !self.exceeds(self.load(), LAST)
+    }
+
     /// Returns whether a pass that has freed this much shows that the gaps aren't between the values.
     pub(super) fn is_futile(&self, freed: u64) -> bool {
         freed < self.max / FEW_GAPS

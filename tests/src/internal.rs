@@ -7,6 +7,8 @@ use raftstore::StoreId;
 #[cfg(feature = "sim")]
 pub use crate::chaos::loss::REPAIR_SEEDS;
 #[cfg(feature = "sim")]
+pub use crate::chaos::loss::aimed::AIMED_SEEDS;
+#[cfg(feature = "sim")]
 pub use crate::chaos::shrink::shrink;
 #[cfg(feature = "sim")]
 pub use crate::lab::live::continued::ContinuedRun;

@@ -78,14 +78,14 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
     }
 }
 
-/// In the first seed, three emptied regions merge after the repair. In the second, only a learner has
+/// In the first seed, three emptied regions merge after the repair. In the others, only a learner has
 /// the entry of a split, which the repair commits.
 #[test]
 #[ignore = "long"]
 fn a_repair_is_judged_with_the_merges_and_splits_that_follow_the_loss() {
     let seed = 1_100_072_114_687;
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
-    run_until_seen(std::iter::once(1_101_072_258_299), &["lag that only the repair reveals"]);
+    run_until_seen(harness::internal::AIMED_SEEDS.., &["lag that only the repair reveals"]);
 }
 
 /// In this seed, a leader commits alone after the second voter has already applied its own promotion.

@@ -20,6 +20,7 @@
 //! - The regions come to rest with equal replicas and without locks, also after a power failure.
 //! - Before and after the repair, the [`offline`] tool saves what the directories have.
 
+pub(crate) mod aimed;
 mod history;
 mod offline;
 mod operator;
@@ -55,7 +56,8 @@ const GRACE: Time = ms(500);
 pub(super) fn adapt(plan: &mut ChaosPlan) {
     let rng = &mut fastrand::Rng::with_seed(plan.seed.rotate_left(20));
     let SimOptions { read_mode, compact_entries, append_bytes_max, .. } = plan.options;
-    plan.options = SimOptions::new(rng.u64(3..=6), plan.seed);
+    let stores = if plan.seed >= aimed::AIMED_SEEDS { 6 } else { rng.u64(3..=6) };
+    plan.options = SimOptions::new(stores, plan.seed);
     plan.options.read_mode = read_mode;
     plan.options.compact_entries = compact_entries;
     plan.options.append_bytes_max = append_bytes_max;
@@ -171,6 +173,20 @@ impl LossRun<'_> {
             cluster.stores().into_iter().all(has_it).then_some(())
         });
         self.copies = self.images();
+
+        let is_aimed = self.run.plan.seed >= aimed::AIMED_SEEDS;
+        let (victims, absent) = if is_aimed { (self.aim_loss()?, None) } else { self.draw_loss()? };
+        self.recover_offline()?;
+
+        self.lags = if absent.is_some() { all_keys() } else { self.differing_replicas() };
+        victims.iter().for_each(|store| self.destroy(*store));
+        self.victims = victims;
+        self.sim().world_mut().heal();
+        absent.map_or(Ok(()), |store| self.run.restart(store))
+    }
+
+    /// Works for a while, and lets some stores lag. Returns those to destroy, and one that has been away.
+    fn draw_loss(&mut self) -> Result<(Vec<StoreId>, Option<StoreId>), String> {
         self.work(ms(300) + self.run.plan.chaos)?;
         let absent = if self.rng.u8(..3) == 0 { Some(self.miss_joins()?) } else { None };
 
@@ -197,13 +213,7 @@ impl LossRun<'_> {
         }
         let lag = [0, 5, 20, 60, 250][self.rng.usize(..5)];
         self.work(ms(lag))?;
-        self.recover_offline()?;
-
-        self.lags = if absent.is_some() { all_keys() } else { self.differing_replicas() };
-        victims.iter().for_each(|store| self.destroy(*store));
-        self.victims = victims;
-        self.sim().world_mut().heal();
-        absent.map_or(Ok(()), |store| self.run.restart(store))
+        Ok((victims, absent))
     }
 
     /// Stops a store, and goes on for a long time without it. Returns that store.

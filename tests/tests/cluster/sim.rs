@@ -133,7 +133,7 @@ fn a_repair_copes_with_survivors_that_lose_power() {
     }
 }
 
-/// In this seed, the id of the lost region is in use again before the repair is done.
+/// The cluster gives the id of the lost region to another.
 #[test]
 fn a_cluster_splits_again_after_a_repair_has_undone_its_first_split() {
     let (seed, cuts) = (1_099_512_404_984, chaos::Cuts { chaos_ms: Some(0), ..<_>::default() });
@@ -195,7 +195,7 @@ fn run_until_seen(seeds: impl Iterator<Item = u64>, kinds: &[&str]) {
 }
 
 fn fail(seed: u64, found: &chaos::FailedSeed) -> ! {
-    let again = format!("cargo run --release -p tests --bin sim -- --seed {seed}");
+    let again = format!("cargo run --release -p tests --bin sim -- --seed {seed}{}", found.cuts);
     panic!("{}\n{found}\nagain: {again}", found.recent);
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct Guard {
     looked: Instant,
     pub(super) patience: u32,
     pass: Option<Pass>,
+    /// The last pass has trimmed too much to be judged by its gaps.
+    was_excused: bool,
     pub(super) rests_until: Instant,
     /// The number of the last complete checkpoint, and whether one has been abandoned since.
     checkpoint: u64,
@@ -71,6 +73,7 @@ impl Guard {
             looked,
             patience,
             pass: None,
+            was_excused: false,
             rests_until,
             checkpoint: 0,
             has_abandoned: false,
@@ -198,9 +201,12 @@ impl Guard {
 
         if let Some(Pass { gaps: Some(gaps), freed, trimmed, .. }) =
             self.pass.take_if(|pass| pass.regions.is_empty())
-            && usage.is_futile(trimmed.max(freed.try_into().unwrap_or(0)))
         {
-            heap.state.lock().lasting_gaps = gaps;
+            // Trimming only excuses one pass in a row, since inserts undo it.
+            self.was_excused = !self.was_excused && !usage.is_futile(trimmed);
+            if !self.was_excused && usage.is_futile(freed.try_into().unwrap_or(0)) {
+                heap.state.lock().lasting_gaps = gaps;
+            }
         }
         can_go_on && self.pass.is_some()
     }

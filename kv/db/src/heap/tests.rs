@@ -192,17 +192,19 @@ fn values_are_only_copied_while_that_may_help() {
 }
 
 #[test]
-fn a_pass_only_trims_leaves_before_the_last_resort_and_is_then_repeated() {
+fn a_pass_only_trims_leaves_before_the_last_resort_and_is_then_repeated_once() {
     for (gaps, is_repeated) in [(30, true), (31, false)] {
         let (mut engine, mut guard) = store(&heap());
-        // Each long key leaves its room behind.
-        engine.write(ID, LogId::new(1, 1), |batch| {
-            for key in (0..KEYS).map(|key| [&key.to_be_bytes()[..], &[0; 20_000]].concat()) {
-                assert!(!batch.put(Cf::Default, &key, b"") && batch.delete(Cf::Default, &key));
-            }
-        });
-
-        let mut moved = || run_pass(&mut engine, &mut guard, (90, gaps)) == [true, true];
+        let mut moved = || {
+            // Each long key leaves its room behind.
+            engine.write(ID, LogId::new(1, 1), |batch| {
+                for key in (0..KEYS).step_by(8) {
+                    let key = [&key.to_be_bytes()[..], &[0; 20_000]].concat();
+                    assert!(!batch.put(Cf::Default, &key, b"") && batch.delete(Cf::Default, &key));
+                }
+            });
+            run_pass(&mut engine, &mut guard, (90, gaps)) == [true, true]
+        };
         assert_eq!([moved(), moved(), moved()], [true, is_repeated, false], "{gaps}");
     }
 }

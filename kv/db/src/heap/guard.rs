@@ -37,7 +37,7 @@ pub(crate) struct Guard {
     looked: Instant,
     pub(super) patience: u32,
     pass: Option<Pass>,
-    /// The last pass has trimmed too much to be judged by its gaps.
+    /// The last pass has freed little, but has trimmed too much to be judged by that.
     was_excused: bool,
     pub(super) rests_until: Instant,
     /// The number of the last complete checkpoint, and whether one has been abandoned since.
@@ -203,8 +203,9 @@ impl Guard {
             self.pass.take_if(|pass| pass.regions.is_empty())
         {
             // Trimming only excuses one pass in a row, since inserts undo it.
-            self.was_excused = !self.was_excused && !usage.is_futile(trimmed);
-            if !self.was_excused && usage.is_futile(freed.try_into().unwrap_or(0)) {
+            let is_futile = usage.is_futile(freed.try_into().unwrap_or(0));
+            self.was_excused = is_futile && !self.was_excused && !usage.is_futile(trimmed);
+            if is_futile && !self.was_excused {
                 heap.state.lock().lasting_gaps = gaps;
             }
         }

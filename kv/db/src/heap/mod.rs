@@ -10,7 +10,7 @@
 //! | what waits | for views | for gaps |
 //! |---|---|---|
 //! | a write that may add data | at a tenth over the limit, or if keys added meanwhile may have filled the store | at a tenth over the limit |
-//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | for each slice of a pass, and on a follower for all of it in the last resort |
+//! | an entry | at an eighth over, if they hold a tenth. A follower also counts the entries that may arrive | for each slice of a pass, and on a follower for all of it near the last resort |
 //! | a read | only through an entry that it must see | the same |
 //!
 //! These thresholds for views don't count gaps. The *last resort* counts both, and begins at a seventh

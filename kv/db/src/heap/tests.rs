@@ -24,11 +24,17 @@ const KEYS: u32 = 12_000;
 thread_local! {
     /// The used memory and the gaps, in MiB. The limit is 100.
     static ALLOCATOR: Cell<(u64, u64)> = const { Cell::new((90, 0)) };
+    /// What each refresh takes off the gaps, in MiB.
+    static CLOSED: Cell<u64> = const { Cell::new(0) };
 }
 
 fn gauge(heap: &Arc<Heap>) -> Gauge {
     let used = Box::new(|| ALLOCATOR.get().0 * MIB);
-    Gauge { max: 100 * MIB, used, refresh: || {}, heap: Arc::clone(heap) }
+    let refresh = || {
+        let (used, gaps) = ALLOCATOR.get();
+        ALLOCATOR.set((used, gaps.saturating_sub(CLOSED.get())));
+    };
+    Gauge { max: 100 * MIB, used, refresh, heap: Arc::clone(heap) }
 }
 
 /// Returns an engine with 12 MiB of data, and its guard after the first tick.
@@ -195,7 +201,7 @@ fn values_are_only_copied_while_that_may_help() {
 fn a_pass_only_trims_leaves_before_the_last_resort_and_is_then_repeated_once() {
     for (gaps, is_repeated) in [(30, true), (31, false)] {
         let (mut engine, mut guard) = store(&heap());
-        let mut moved = || {
+        let mut moved = |gaps, closed| {
             // Each long key leaves its room behind.
             engine.write(ID, LogId::new(1, 1), |batch| {
                 for key in (0..KEYS).step_by(8) {
@@ -203,9 +209,11 @@ fn a_pass_only_trims_leaves_before_the_last_resort_and_is_then_repeated_once() {
                     assert!(!batch.put(Cf::Default, &key, b"") && batch.delete(Cf::Default, &key));
                 }
             });
+            CLOSED.set(closed);
             run_pass(&mut engine, &mut guard, (90, gaps)) == [true, true]
         };
-        assert_eq!([moved(), moved(), moved()], [true, is_repeated, false], "{gaps}");
+        assert!(moved(30, 4), "a pass that helps needs no excuse");
+        assert_eq!([0; 3].map(|closed| moved(gaps, closed)), [true, is_repeated, false], "{gaps}");
     }
 }
 
@@ -228,7 +236,7 @@ fn ticks_that_have_piled_up_find_the_pass_at_rest() {
 }
 
 #[test]
-fn only_a_follower_in_the_last_resort_waits_for_a_whole_pass() {
+fn only_a_follower_near_the_last_resort_waits_for_a_whole_pass() {
     for (is_follower, gaps, has_waited) in [(true, 27, true), (true, 26, false), (false, 31, false)]
     {
         let (mut engine, mut guard) = store(&heap());

@@ -179,15 +179,25 @@ impl Chunk {
     /// Encodes a command for the state machine.
     pub(crate) fn encode(&self, region: RegionId, epoch: Epoch, body: &[u8]) -> Bytes {
         let (kind, len) = (CommandKind::Application, HEADER_BYTES + body.len());
-        let may_share = region == RegionId::FIRST && len <= Chunk::BYTES / 16;
-        let Some(mut chunk) = may_share.then(|| self.0.try_lock()).flatten() else {
-            return encode(region, epoch, kind, body);
+        match region {
+            RegionId::FIRST => self.write(len, |out| encode_into(out, region, epoch, kind, body)),
+            _ => encode(region, epoch, kind, body),
+        }
+    }
+
+    /// Returns what `put` writes into an empty buffer, which has room for `len` bytes.
+    pub(crate) fn write(&self, len: usize, put: impl FnOnce(&mut BytesMut)) -> Bytes {
+        let Some(mut chunk) = (len <= Chunk::BYTES / 16).then(|| self.0.try_lock()).flatten()
+        else {
+            let mut out = BytesMut::with_capacity(len);
+            put(&mut out);
+            return out.freeze();
         };
 
         if chunk.capacity() < len {
             *chunk = BytesMut::with_capacity(Chunk::BYTES);
         }
-        encode_into(&mut chunk, region, epoch, kind, body);
+        put(&mut chunk);
         chunk.split().freeze()
     }
 }

@@ -106,21 +106,25 @@ impl<T> Window<T> {
         }
     }
 
-    /// Adds a command, or returns it if those before it would leave it no time.
-    pub(super) fn push(&mut self, now: Duration, command: T) -> Result<(), (T, Refusal)> {
+    /// Refuses a new command if those before it would leave it no time.
+    pub(super) fn admit(&mut self, now: Duration) -> Result<(), Refusal> {
         // Refused commands end without a batch.
         if self.in_flight >= self.places / 2 {
             self.free_places(now);
         }
         if !self.excess.is_zero() && !self.fits(self.len(), self.timeout) {
             self.excess = (self.excess + self.pace.cost()).min(2 * self.timeout);
-            return Err((command, self.refusal()));
+            return Err(self.refusal());
         }
+        Ok(())
+    }
+
+    /// Adds a command that was admitted.
+    pub(super) fn push(&mut self, now: Duration, command: T) {
         if self.len() == 0 {
             (self.active_at, self.pace.since) = (now, now);
         }
         self.waiting.push_back((now + self.timeout, command));
-        Ok(())
     }
 
     /// Returns the next command and its deadline, if it has a place.

@@ -168,8 +168,8 @@ pub fn encode(region: RegionId, epoch: Epoch, kind: CommandKind, body: &[u8]) ->
 
 /// Memory that small commands share, which saves an allocation for each.
 ///
-/// Any of them keeps all of it alive. So only the first region uses it: its entries are freed in
-/// order, whereas a stuck region could pin a chunk with each entry.
+/// Any of them keeps all of it alive. So they must end at about the same time, as the entries of the
+/// first region do. With more regions, a stuck one could pin a chunk with each entry.
 #[derive(Debug, Default)]
 pub(crate) struct Chunk(Mutex<BytesMut>);
 

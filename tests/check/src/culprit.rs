@@ -22,7 +22,7 @@ pub fn first_impossible<O: Clone, A: Clone>(
 /// Returns the history as the clients knew it at `time`.
 fn until<O: Clone, A: Clone>(history: &History<O, A>, time: u64) -> History<O, A> {
     let mut known = History::new();
-    for call in history.calls().iter().take_while(|call| call.invoked < time) {
+    for call in history.calls().iter().filter(|call| call.invoked <= time) {
         let mut call = call.clone();
         if answered_at(&call) > Some(time) {
             call.outcome = CallOutcome::Unknown;

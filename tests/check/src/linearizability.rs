@@ -14,12 +14,13 @@
 //!
 //! The algorithm is from Wing and Gong (1993), with improvements by Lowe (2017). It can take
 //! exponential time, so there's a limit on the number of steps. Unlike a timeout, this doesn't
-//! depend on the speed of the machine.
+//! depend on the speed of the machine. With little concurrency, time and memory are linear.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::{self, Debug};
 use std::hash::Hash;
+use std::rc::Rc;
 
 /// How operations behave when they're executed one after another.
 pub trait Model {
@@ -102,14 +103,29 @@ impl<O, A> History<O, A> {
         self.calls[call.0].outcome = CallOutcome::Refused;
     }
 
-    /// Returns all operations, in the order in which they were started.
+    /// Returns all operations, in the order in which they were added.
     pub fn calls(&self) -> &[RecordedCall<O, A>] {
         &self.calls
     }
 
-    /// Adds an operation that already has timestamps. These need to be in order.
+    /// Adds an operation that already has timestamps, in any order. All must come from one clock.
+    /// Equal times prove no order, so such operations count as concurrent.
+    ///
+    /// # Panics
+    /// If the operation ends before it begins.
+    #[track_caller]
     pub fn push(&mut self, call: RecordedCall<O, A>) {
-        self.moment = self.moment.max(call.invoked);
+        let RecordedCall { client, invoked, .. } = call;
+        let end = match call.outcome {
+            CallOutcome::Answered { at, .. } => at,
+            CallOutcome::Unknown | CallOutcome::Refused => invoked,
+        };
+        assert!(
+            invoked <= end,
+            "a call of client {client} ends at {end}, before it begins at {invoked}. Take all times from one \
+             monotonic clock"
+        );
+        self.moment = self.moment.max(end);
         self.calls.push(call);
     }
 
@@ -239,6 +255,31 @@ impl Set {
     }
 }
 
+/// The answered operations that were executed so far: all before `end`, except for the `gaps`.
+/// Those overlap with the last one, so the size depends on the concurrency, and not on the length.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Prefix {
+    end: usize,
+    /// In ascending order.
+    gaps: Vec<usize>,
+}
+
+impl Prefix {
+    fn len(&self) -> usize {
+        self.end - self.gaps.len()
+    }
+
+    fn with(&self, step: usize) -> Prefix {
+        let gaps = self.gaps.iter().copied().filter(|gap| *gap != step).chain(self.end..step);
+        Prefix { end: self.end.max(step + 1), gaps: gaps.collect() }
+    }
+
+    /// Returns the operations that are left of the first `count`, in ascending order.
+    fn rest(&self, count: usize) -> impl Iterator<Item = usize> {
+        self.gaps.iter().copied().chain(self.end..count)
+    }
+}
+
 /// An operation that may have taken effect.
 struct SearchStep<'a, M: Model> {
     /// Where it is in the history.
@@ -251,54 +292,65 @@ struct SearchStep<'a, M: Model> {
 struct SearchPoint<M: Model> {
     /// The operation that led here.
     placed: Option<usize>,
+    /// Executed so far, with known and unknown results.
+    answered: Prefix,
+    unknown: Rc<Set>,
     state: M::State,
     /// The possible next operations, with the best one at the end.
     choices: Vec<(usize, M::State)>,
+    /// Once these have failed, the unknown operations that began by this time get their turn.
+    unknown_until: Option<u64>,
 }
 
 /// Combinations that are known not to work.
-type Failed<S> = HashMap<(Set, S), Vec<Set>>;
+type Failed<S> = HashMap<(Prefix, S), Vec<Rc<Set>>>;
+
+/// The longest order that has led nowhere.
+struct Deepest<S> {
+    order: Vec<usize>,
+    /// The search's path still begins with this many of them.
+    shared: usize,
+    answered: Prefix,
+    state: S,
+}
 
 struct Search<'a, M: Model> {
     model: &'a M,
-    /// Operations with a known result come first.
+    /// Operations with a known result come first. Both kinds are sorted by their start.
     steps_of: Vec<SearchStep<'a, M>>,
     answered: usize,
-    /// Executed so far, with known and unknown results.
-    placed: (Set, Set),
+    /// For each unknown operation, the latest equal one before it.
+    twins: Vec<Option<usize>>,
     path: Vec<SearchPoint<M>>,
-    /// The first operation with a known result that may still have to be executed.
-    first: usize,
     failed: Failed<M::State>,
-    deepest: (usize, Vec<usize>, M::State),
+    deepest: Deepest<M::State>,
     steps: u64,
     steps_max: u64,
 }
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, history: &'a History<M::Op, M::Answer>, steps_max: u64) -> Search<'a, M> {
-        let (mut answered, mut unknown) = (Vec::new(), Vec::new());
+        let mut steps_of = Vec::new();
         for (at, call) in history.calls().iter().enumerate() {
-            match &call.outcome {
-                CallOutcome::Answered { at: time, answer } => {
-                    answered.push(SearchStep { at, call, answered: Some((*time, answer)) });
-                }
-                CallOutcome::Unknown => unknown.push(SearchStep { at, call, answered: None }),
-                CallOutcome::Refused => {}
-            }
+            let answered = match &call.outcome {
+                CallOutcome::Answered { at: time, answer } => Some((*time, answer)),
+                CallOutcome::Unknown => None,
+                CallOutcome::Refused => continue,
+            };
+            steps_of.push(SearchStep { at, call, answered });
         }
-        let placed = (Set::new(answered.len()), Set::new(unknown.len()));
-        let count = answered.len();
-        answered.append(&mut unknown);
+        steps_of
+            .sort_by_key(|step: &SearchStep<'a, M>| (step.answered.is_none(), step.call.invoked));
+
+        let (order, state) = (Vec::new(), model.begin());
         Search {
             model,
-            steps_of: answered,
-            answered: count,
-            placed,
+            answered: steps_of.partition_point(|step| step.answered.is_some()),
+            steps_of,
+            twins: Vec::new(),
             path: Vec::new(),
-            first: 0,
             failed: HashMap::new(),
-            deepest: (0, Vec::new(), model.begin()),
+            deepest: Deepest { order, shared: 0, answered: Prefix::default(), state },
             steps: 0,
             steps_max,
         }
@@ -306,133 +358,134 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// True if we found a valid order, or `None` if we ran out of steps.
     fn run(&mut self) -> Option<bool> {
-        let state = self.model.begin();
-        let choices = self.choices(&state);
-        self.path.push(SearchPoint { placed: None, state, choices });
-        let mut count = 0;
+        let none = Rc::new(Set::new(self.steps_of.len() - self.answered));
+        self.enter(None, Prefix::default(), none, self.model.begin());
         loop {
-            if count == self.answered {
+            let Some(point) = self.path.last_mut() else { return Some(false) };
+            if point.answered.len() == self.answered {
                 return Some(true);
             }
             if self.steps > self.steps_max {
                 return None;
             }
-            let Some(point) = self.path.last_mut() else { return Some(false) };
+
             if let Some((next, state)) = point.choices.pop() {
-                self.flip(next);
-                if self.is_hopeless(&state) {
-                    self.flip(next);
-                    continue;
+                let mut unknown = Rc::clone(&point.unknown);
+                let answered = match next.checked_sub(self.answered) {
+                    None => point.answered.with(next),
+                    Some(at) => {
+                        Rc::make_mut(&mut unknown).flip(at);
+                        point.answered.clone()
+                    }
+                };
+                if !self.is_hopeless(&answered, &unknown, &state) {
+                    self.enter(Some(next), answered, unknown, state);
                 }
-                count += usize::from(next < self.answered);
-                let choices = self.choices(&state);
-                self.path.push(SearchPoint { placed: Some(next), state, choices });
-                continue;
+            } else if let Some(until) = point.unknown_until.take() {
+                self.add_unknown_choices(until);
+            } else {
+                self.leave();
             }
-
-            if count > self.deepest.0 {
-                self.note_deepest(count);
-            }
-            if let Some(SearchPoint { placed: Some(last), .. }) = self.path.pop() {
-                self.flip(last);
-                self.first = self.first.min(last);
-                count -= usize::from(last < self.answered);
-            }
-        }
-    }
-
-    fn flip(&mut self, step: usize) {
-        match step.checked_sub(self.answered) {
-            None => self.placed.0.flip(step),
-            Some(unknown) => self.placed.1.flip(unknown),
-        }
-    }
-
-    fn is_placed(&self, step: usize) -> bool {
-        match step.checked_sub(self.answered) {
-            None => self.placed.0.has(step),
-            Some(unknown) => self.placed.1.has(unknown),
         }
     }
 
     /// Whether the search has been here before without finding a solution, after the same
     /// operations, or even more unknown ones.
-    fn is_hopeless(&mut self, state: &M::State) -> bool {
-        let (answered, unknown) = self.placed.clone();
-        let tried = self.failed.entry((answered, state.clone())).or_default();
-        if tried.iter().any(|before| before.is_within(&unknown)) {
+    fn is_hopeless(&mut self, answered: &Prefix, unknown: &Rc<Set>, state: &M::State) -> bool {
+        let tried = self.failed.entry((answered.clone(), state.clone())).or_default();
+        if tried.iter().any(|before| before.is_within(unknown)) {
             return true;
         }
         tried.retain(|before| !unknown.is_within(before));
-        tried.push(unknown);
+        tried.push(Rc::clone(unknown));
         false
     }
 
-    /// All operations that can come next, and the resulting states.
-    fn choices(&mut self, state: &M::State) -> Vec<(usize, M::State)> {
-        while self.first < self.answered && self.placed.0.has(self.first) {
-            self.first += 1;
-        }
-        let mut choices = Vec::new();
-        // If an operation started after another one was complete, it can't come first.
-        let mut first_answer = u64::MAX;
-        for at in self.first..self.answered {
-            let step = &self.steps_of[at];
-            if step.call.invoked > first_answer {
-                break;
-            }
-            if let Some((time, answer)) = step.answered
-                && !self.placed.0.has(at)
-            {
-                first_answer = first_answer.min(time);
-                let mut next = state.clone();
-                self.steps += 1;
-                if self.model.apply(&mut next, &step.call.op) == *answer {
-                    choices.push((at, next));
-                }
-            }
-        }
-        // The limit may have become stricter since some of these were added.
-        choices.retain(|(at, _)| self.steps_of[*at].call.invoked < first_answer);
-        let is_read = |(at, _): &(usize, M::State)| {
-            let SearchStep { call, answered, .. } = &self.steps_of[*at];
-            answered.is_some_and(|(_, answer)| self.model.is_read(&call.op, answer))
-        };
-        if let Some(at) = choices.iter().position(is_read) {
-            return vec![choices.swap_remove(at)];
-        }
-        let unknown = self.unknown_choices(state, first_answer);
-        // Operations tend to take effect in the order of their results.
-        choices.sort_by_key(|(at, _)| Reverse(self.steps_of[*at].answered.map(|(time, _)| time)));
-        unknown.into_iter().rev().chain(choices).collect()
-    }
+    /// Extends the path, and finds the answered operations that can come next.
+    fn enter(
+        &mut self,
+        placed: Option<usize>,
+        answered: Prefix,
+        unknown: Rc<Set>,
+        state: M::State,
+    ) {
+        let (candidates, first_answer) = self.candidates(&answered);
+        self.steps += candidates.len() as u64;
 
-    fn unknown_choices(&mut self, state: &M::State, before: u64) -> Vec<(usize, M::State)> {
-        let mut choices: Vec<(usize, M::State)> = Vec::new();
-        let mut tried = Vec::new();
-        for at in self.answered..self.steps_of.len() {
-            let call = self.steps_of[at].call;
-            if call.invoked > before {
-                break;
-            }
-            if self.is_placed(at) || tried.contains(&&call.op) {
+        let (mut choices, mut unknown_until) = (Vec::new(), Some(first_answer));
+        for at in candidates {
+            let SearchStep { call, answered: Some((_, answer)), .. } = self.steps_of[at] else {
+                unreachable!("candidates have an answer")
+            };
+            let mut next = state.clone();
+            if self.model.apply(&mut next, &call.op) != *answer {
                 continue;
             }
-            tried.push(&call.op);
-            let mut next = state.clone();
-            self.steps += 1;
-            self.model.apply(&mut next, &call.op);
-            if next != *state {
-                choices.push((at, next));
+            // A read that fits changes nothing, so no other choice could do better.
+            if self.model.is_read(&call.op, answer) {
+                (choices, unknown_until) = (vec![(at, next)], None);
+                break;
             }
+            choices.push((at, next));
         }
-        choices
+
+        // Operations tend to take effect in the order of their results.
+        choices.sort_by_key(|(at, _)| Reverse(self.steps_of[*at].answered.map(|(time, _)| time)));
+        self.path.push(SearchPoint { placed, answered, unknown, state, choices, unknown_until });
     }
 
-    fn note_deepest(&mut self, count: usize) {
-        let placed = self.path.iter().filter_map(|point| point.placed).collect();
-        let state = self.path.last().map_or_else(|| self.model.begin(), |p| p.state.clone());
-        self.deepest = (count, placed, state);
+    /// Returns the answered operations that real time allows next, and the first of their answers.
+    fn candidates(&self, answered: &Prefix) -> (Vec<usize>, u64) {
+        let (mut candidates, mut first_answer) = (Vec::new(), u64::MAX);
+        for at in answered.rest(self.answered) {
+            let SearchStep { call, answered, .. } = &self.steps_of[at];
+            // If an operation started after another one was complete, it can't come first.
+            if call.invoked > first_answer {
+                break;
+            }
+            first_answer = answered.map_or(first_answer, |(time, _)| time.min(first_answer));
+            candidates.push(at);
+        }
+        (candidates, first_answer)
+    }
+
+    fn add_unknown_choices(&mut self, until: u64) {
+        let Some(point) = self.path.last_mut() else { return };
+        let unknown = &self.steps_of[self.answered..];
+        for (at, step) in unknown.iter().enumerate().take_while(|(_, it)| it.call.invoked <= until)
+        {
+            if at == self.twins.len() {
+                self.twins.push(unknown[..at].iter().rposition(|it| it.call.op == step.call.op));
+            }
+            // Of equal operations, the earliest one is as good as any.
+            let is_free = |at| !point.unknown.has(at);
+            if !is_free(at) || self.twins[at].is_some_and(is_free) {
+                continue;
+            }
+
+            let mut next = point.state.clone();
+            self.steps += 1;
+            self.model.apply(&mut next, &step.call.op);
+            if next != point.state {
+                point.choices.push((self.answered + at, next));
+            }
+        }
+        point.choices.reverse();
+    }
+
+    /// Takes back the last operation, since nothing can follow it.
+    fn leave(&mut self) {
+        let Some(SearchPoint { placed, answered, state, .. }) = self.path.pop() else { return };
+        let deepest = &mut self.deepest;
+        if answered.len() > deepest.answered.len() {
+            let unshared = self.path[deepest.shared + 1..].iter().filter_map(|point| point.placed);
+            deepest.order.truncate(deepest.shared);
+            deepest.order.extend(unshared.chain(placed));
+            (deepest.shared, deepest.answered, deepest.state) =
+                (deepest.order.len(), answered, state);
+        }
+        // The first point of the path has placed nothing.
+        deepest.shared = deepest.shared.min(self.path.len().saturating_sub(1));
     }
 
     fn order(&self) -> Vec<usize> {
@@ -440,19 +493,15 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     fn violation(&self) -> Violation {
-        let (placed, path, state) = &self.deepest;
-        let is_left = |at: &usize| !path.contains(at);
-        let answer_at = |at: usize| self.steps_of[at].answered.map_or(u64::MAX, |(time, _)| time);
-        let left: Vec<usize> = (0..self.answered).filter(is_left).collect();
-        let first_answer = left.iter().map(|&at| answer_at(at)).min().unwrap_or(u64::MAX);
-        let next = left.into_iter().filter(|&at| self.steps_of[at].call.invoked < first_answer);
-        let shown = path.len().saturating_sub(SHOWN_MAX);
+        let Deepest { order, answered, state, .. } = &self.deepest;
+        let (next, _) = self.candidates(answered);
+        let shown = order.len().saturating_sub(SHOWN_MAX);
         Violation {
-            placed: *placed,
+            placed: answered.len(),
             answered: self.answered,
             state: format!("{state:?}"),
-            stuck: next.map(|at| self.describe(at, Some(state))).collect(),
-            before: path[shown..].iter().map(|&at| self.describe(at, None)).collect(),
+            stuck: next.into_iter().map(|at| self.describe(at, Some(state))).collect(),
+            before: order[shown..].iter().map(|&at| self.describe(at, None)).collect(),
         }
     }
 
@@ -473,3 +522,6 @@ impl<'a, M: Model> Search<'a, M> {
         line
     }
 }
+
+#[cfg(test)]
+mod tests;

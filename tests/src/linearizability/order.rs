@@ -18,7 +18,10 @@ const TRIES_MAX: u32 = 1000;
 /// Returns a valid order with the writes in the order of `log`, or else in that of their answers.
 /// The log may also contain requests that aren't in the history.
 pub(super) fn follow(history: &RequestHistory, log: Option<&[&Request]>) -> Option<Vec<usize>> {
-    let mut pass = Pass { calls: history.calls(), ..Pass::default() };
+    let calls = history.calls();
+    let mut by_start = Vec::from_iter(0..calls.len());
+    by_start.sort_by_key(|at| calls[*at].invoked);
+    let mut pass = Pass { calls, waiting: &by_start, ..Pass::default() };
     pass.place_reads();
 
     match log {
@@ -37,8 +40,8 @@ struct Pass<'a> {
     calls: &'a [Call],
     state: KeyMap,
     order: Vec<usize>,
-    /// The calls from here on began after an answer that has no place yet.
-    next: usize,
+    /// The calls that began after an answer that has no place yet, sorted by their start.
+    waiting: &'a [usize],
     /// Answered calls that may come next, as the time of the answer and the position.
     reads: Vec<(u64, usize)>,
     writes: Vec<(u64, usize)>,
@@ -105,20 +108,21 @@ impl Pass<'_> {
         }
     }
 
-    /// Adds the calls that began before the first answer without a place.
+    /// Adds the calls that began by the time of the first answer without a place.
     fn admit(&mut self) {
-        while let Some(call) = self.calls.get(self.next)
-            && self.reads.iter().chain(&self.writes).all(|&(time, _)| call.invoked < time)
+        while let [next, rest @ ..] = self.waiting
+            && let call = &self.calls[*next]
+            && self.reads.iter().chain(&self.writes).all(|&(time, _)| call.invoked <= time)
         {
             match call.outcome {
                 CallOutcome::Answered { at, .. } if call.op.is_read_only() => {
-                    self.reads.push((at, self.next));
+                    self.reads.push((at, *next));
                 }
-                CallOutcome::Answered { at, .. } => self.writes.push((at, self.next)),
-                CallOutcome::Unknown => self.unknown.push(self.next),
+                CallOutcome::Answered { at, .. } => self.writes.push((at, *next)),
+                CallOutcome::Unknown => self.unknown.push(*next),
                 CallOutcome::Refused => {}
             }
-            self.next += 1;
+            self.waiting = rest;
         }
     }
 }

@@ -95,7 +95,7 @@ fn is_legal(calls: &[RecordedCall<Request, Response>], order: &[usize]) -> bool 
         _ => u64::MAX,
     };
     let in_time = order.iter().enumerate().all(|(n, &earlier)| {
-        order[n..].iter().all(|&later| calls[earlier].invoked < returned(later))
+        order[n..].iter().all(|&later| calls[earlier].invoked <= returned(later))
     });
     let mut state = StoreModel.begin();
     in_time
@@ -167,6 +167,24 @@ fn agrees_with_trying_every_order() {
         fine += usize::from(expected);
     }
     assert!((1000..2700).contains(&fine), "{fine} of 3000 are linearizable");
+}
+
+#[test]
+fn agrees_with_trying_every_order_for_shuffled_calls_and_a_coarse_clock() {
+    let mut rng = fastrand::Rng::with_seed(6);
+    for round in 0..1500 {
+        let mut calls = random_history(&mut rng, 1 + round % 6).calls().to_vec();
+        rng.shuffle(&mut calls);
+        let (mut history, unit) = (RequestHistory::new(), rng.u64(1..4));
+        for mut call in calls {
+            call.invoked /= unit;
+            if let CallOutcome::Answered { at, .. } = &mut call.outcome {
+                *at /= unit;
+            }
+            history.push(call);
+        }
+        assert_eq!(is_fine(&history), brute_force(&history), "{history:#?}");
+    }
 }
 
 // ---- Planted violations ----

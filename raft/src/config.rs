@@ -29,6 +29,23 @@ pub enum ReadMode {
     Lease,
 }
 
+/// Where a follower gets the number that tells its reads from those before a restart.
+///
+/// It puts this *tag* before the context of each read that it forwards, and drops replies that lack
+/// it. Otherwise, a late reply to an earlier read with the same context could confirm a stale index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReadTag {
+    /// [`RawNode::new`](crate::RawNode::new) draws it from the system. It is only compared, so it
+    /// changes no decision.
+    #[default]
+    Random,
+    /// For simulations that need the same bytes in each run, and for platforms without entropy. Give
+    /// another number at each start.
+    Given(u64),
+    /// Messages carry the bare context. The caller's contexts must be unique across restarts.
+    Off,
+}
+
 /// The configuration of a server. [`Config::new`] uses defaults that are suitable for
 /// a key-value store.
 #[derive(Clone, Debug)]
@@ -101,6 +118,7 @@ pub struct Config {
     /// Refuse proposals on followers rather than forwarding them to the leader.
     pub disable_proposal_forwarding: bool,
     pub read_mode: ReadMode,
+    pub read_tag: ReadTag,
     /// True if this server may have run before. With [`ReadMode::Lease`], a restarted server may
     /// have promised not to vote, so it neither votes nor campaigns for an election timeout.
     /// A stored hard state implies this. Set it if a leader may still run 0.6.0 or earlier, which
@@ -147,6 +165,7 @@ impl Config {
             step_down_on_removal: true,
             disable_proposal_forwarding: false,
             read_mode: ReadMode::Safe,
+            read_tag: ReadTag::Random,
             is_restarted: false,
             write_ticks_max: 0,
             patient_elections: false,

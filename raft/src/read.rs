@@ -10,8 +10,8 @@
 //!  ask(read 7, index 40) ─► Heartbeat{read: 7} ─► HeartbeatReply{read: 7} ×quorum ─► ReadState
 //! ```
 //!
-//! Numbers are unique within a term, so the reply to an old heartbeat can't confirm a new read. But
-//! the asker only recognizes its answer by the context, which it must therefore never use again. A
+//! Numbers are unique within a term, so the reply to an old heartbeat can't confirm a new read. A
+//! follower recognizes its answer by the context, to which it adds a [`ReadTag`] for this start. A
 //! single round of heartbeats confirms all reads that arrive between two calls to `ready()`.
 //!
 //! A new leader doesn't know yet which of its predecessors' entries are committed. Reads therefore
@@ -49,9 +49,11 @@
 //! * The membership changes. The leader must obtain a new lease from the new members.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 
+use crate::config::ReadTag;
 use crate::message::Body;
 use crate::ready::ReadState;
 use crate::replication;
@@ -174,6 +176,36 @@ fn answer(server: &mut Server, asker: NodeId, index: Index, context: Bytes) {
 }
 
 // ---- Leases ----
+
+/// Returns the tag for a server that is starting.
+pub(crate) fn tag(source: ReadTag) -> Option<[u8; 8]> {
+    match source {
+        ReadTag::Random => Some(RandomState::new().hash_one(0).to_le_bytes()),
+        ReadTag::Given(number) => Some(number.to_le_bytes()),
+        ReadTag::Off => None,
+    }
+}
+
+/// Returns the context under which a follower forwards a read of its own client.
+pub(crate) fn tagged(server: &Server, context: Bytes) -> Bytes {
+    match server.read_tag {
+        Some(tag) => [&tag[..], &context].concat().into(),
+        None => context,
+    }
+}
+
+/// Returns the client's context, or `None` if the read is from before a restart.
+pub(crate) fn untagged(server: &Server, context: Bytes) -> Option<Bytes> {
+    match server.read_tag {
+        Some(tag) => context.starts_with(&tag).then(|| context.slice(tag.len()..)),
+        None => Some(context),
+    }
+}
+
+/// Returns the context of a forwarded read. A former leader may have sent this server its own.
+pub(crate) fn received(server: &Server, asker: NodeId, context: Bytes) -> Option<Bytes> {
+    if asker == server.config.id { untagged(server, context) } else { Some(context) }
+}
 
 /// Returns the duration of a lease in ticks.
 ///

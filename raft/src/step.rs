@@ -85,6 +85,8 @@ impl Raft {
                 Ok(())
             }
             Role::Follower(Follower { leader: Some(leader) }) => {
+                let is_own = asked == server.config.id;
+                let context = if is_own { read::tagged(server, context) } else { context };
                 server.forward(asked, *leader, Body::ReadIndex { context });
                 Ok(())
             }
@@ -289,7 +291,11 @@ impl Raft {
             Body::Propose { entries } if !entries.is_empty() => {
                 replication::propose(server, leader, entries).map_err(StepError::Dropped)?;
             }
-            Body::ReadIndex { context } => read::ask(server, leader, from, context),
+            Body::ReadIndex { context } => {
+                if let Some(context) = read::received(server, from, context) {
+                    read::ask(server, leader, from, context);
+                }
+            }
             Body::TransferLeader => election::start_transfer(server, leader, from),
             // A leader ignores these. Its term has no other leader, and late votes change nothing.
             Body::AppendEntries { .. }
@@ -368,10 +374,16 @@ impl Raft {
                     election::forward_transfer(server, leader, from);
                 }
             }
-            // If we don't know the leader, the read is dropped and the client has to retry.
-            Body::ReadIndex { context } => drop(self.read_index(from, context)),
+            Body::ReadIndex { context } => {
+                if let Some(context) = read::received(server, from, context) {
+                    // If we don't know the leader, the read is dropped and the client has to retry.
+                    let _ = self.read_index(from, context);
+                }
+            }
             Body::ReadIndexReply { index, context } => {
-                server.out.reads.get_or_insert_default().push(ReadState { index, context });
+                if let Some(context) = read::untagged(server, context) {
+                    server.out.reads.get_or_insert_default().push(ReadState { index, context });
+                }
             }
             // Replies from when we were a candidate or leader. Vote requests never get here.
             Body::RequestVote { .. }

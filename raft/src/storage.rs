@@ -86,12 +86,10 @@ pub trait Storage {
     ///
     /// With this, a restart neither skips a change nor applies one twice. It reads the entries from
     /// here to [`Config::applied`](crate::Config::applied), and fails if it can't get them at once.
-    /// With `None`, Raft has to trust that the members belong to `applied`. A storage that wraps
-    /// another one should forward this call. If you save members without the state machine, save
-    /// the commit index with them, so that the server gets back to that index on its own.
-    fn members_index(&self) -> Option<Index> {
-        None
-    }
+    /// With `None`, Raft has to trust that the members belong to `applied`. If you save members
+    /// without the state machine, save the commit index with them, so that the server gets back to
+    /// that index on its own.
+    fn members_index(&self) -> Option<Index>;
 }
 
 /// An in-memory log, shared between all clones.

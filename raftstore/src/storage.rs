@@ -161,6 +161,11 @@ impl Storage for GroupStorage {
             }
         }
     }
+
+    /// The members are saved with the state, so they belong to the applied index.
+    fn members_index(&self) -> Option<Index> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! Linearizable reads (§8, T§6.4; etcd: the TestReadOnly… of raft_test.go).
 
-use raft::{Body, ConfChange, ConfChangeKind, ReadMode, ReadState};
+use raft::{Body, ConfChange, ConfChangeKind, Message, ReadMode, ReadState, ReadTag};
 
 use crate::common::build::{Kind, accepted, message};
 use crate::common::net::group_with;
 use crate::common::node::of_kind;
 use crate::common::{Net, Node, group, id, server};
 
-fn beat_reply(from: u64, term: u64, read: u64) -> raft::Message {
+fn beat_reply(from: u64, term: u64, read: u64) -> Message {
     message(from, 1, term, Body::HeartbeatReply { read, commit: 0 })
 }
 
@@ -157,6 +157,45 @@ fn a_former_leader_forwards_a_read() {
     let commit = net.commit(2);
     assert_eq!(net.node(3).reads, [ReadState { index: commit, context: "a".into() }]);
     assert!(net.node(1).reads.is_empty());
+}
+
+/// Returns server 2, a follower of server 1, and the request with which it has forwarded the read "a".
+fn asking_follower(tag: ReadTag) -> (Node, Message) {
+    let mut node = server(2, &[1, 2, 3]).tune(|config| config.read_tag = tag).start();
+    node.ask(message(1, 2, 1, Body::Heartbeat { commit: 0, read: 0 }));
+    node.raw.read_index("a".into()).expect("it has a leader");
+    let request = node.settle().remove(0);
+    (node, request)
+}
+
+#[test]
+fn a_follower_only_takes_replies_to_the_reads_of_this_start() {
+    let reply = |request: Message| {
+        let Body::ReadIndex { context } = request.body else { panic!("{request:?}") };
+        message(1, 2, 1, Body::ReadIndexReply { index: 0, context })
+    };
+    for [before, after] in [[ReadTag::Random; 2], [ReadTag::Given(1), ReadTag::Given(2)]] {
+        let ((_, old), (mut node, new)) = (asking_follower(before), asking_follower(after));
+        node.ask(reply(old));
+        assert!(node.reads.is_empty());
+        node.ask(reply(new));
+        assert_eq!(node.reads, [ReadState { index: 0, context: "a".into() }]);
+    }
+    assert_eq!(asking_follower(ReadTag::Given(1)).1, asking_follower(ReadTag::Given(1)).1);
+}
+
+/// A former leader passes a read on to the server that it believes to lead, which may be the asker.
+#[test]
+fn a_read_that_returns_to_its_server_keeps_its_context() {
+    let (mut node, request) = asking_follower(ReadTag::Random);
+    let returned = Message { to: id(2), ..request.clone() };
+    assert_eq!(node.ask(returned.clone()), [request]);
+
+    let mut leader = server(2, &[2]).tune(|config| config.read_tag = ReadTag::Given(7)).lead();
+    leader.ask(returned);
+    assert!(leader.reads.is_empty(), "that read is from another start");
+    leader.ask(Message { to: id(2), ..asking_follower(ReadTag::Given(7)).1 });
+    assert_eq!(leader.reads, [ReadState { index: 1, context: "a".into() }]);
 }
 
 mod lease {

@@ -236,6 +236,10 @@ impl Storage for Generous {
     fn snapshot(&self) -> Result<raft::Snapshot, StorageError> {
         self.inner.snapshot()
     }
+
+    fn members_index(&self) -> Option<raft::Index> {
+        self.inner.members_index()
+    }
 }
 
 /// etcd: TestCommitPaginationWithAsyncStorageWrites; raft-rs: test_raw_node_with_async_apply. The

@@ -578,6 +578,10 @@ mod fetch {
             }
             self.inner.snapshot()
         }
+
+        fn members_index(&self) -> Option<raft::Index> {
+            self.inner.members_index()
+        }
     }
 
     impl Slow {

@@ -208,6 +208,10 @@ impl Storage for Claims {
     fn snapshot(&self) -> Result<raft::Snapshot, StorageError> {
         Err(StorageError::SnapshotUnavailable)
     }
+
+    fn members_index(&self) -> Option<raft::Index> {
+        None
+    }
 }
 
 /// Tests all kinds of inconsistent state on disk (raft-rs: test_snapshot_with_min_term for the

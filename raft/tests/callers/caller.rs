@@ -140,8 +140,8 @@ pub(crate) struct Caller {
     synced: HardState,
     /// How far the storage may compact its log.
     released: Index,
-    /// What was committed when each read began. Its position here is its context, so a restart must
-    /// not clear this.
+    /// What was committed when each read began. Its position here is its context, so those begin
+    /// again after a restart.
     reads: Vec<Index>,
     queues: Queues,
     random: Rng,
@@ -181,6 +181,7 @@ impl Caller {
     pub(crate) fn restart(&mut self, history: &History) {
         let log = self.disk.log.clone();
         self.queues = Queues::default();
+        self.reads.clear();
         log.set_hard_state(self.synced);
         *self.disk.cache() = Cache::default();
         if self.habits.choices.compacts_at_start {

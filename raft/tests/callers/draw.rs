@@ -1,7 +1,7 @@
 //! Draws the settings and the habits of a caller.
 
 use fastrand::Rng;
-use raft::{Config, ReadMode};
+use raft::{Config, ReadMode, ReadTag};
 
 use crate::common::id;
 use crate::legal::LEGAL;
@@ -47,6 +47,7 @@ pub(crate) fn config(random: &mut Rng) -> Config {
             step_down_on_removal: random.bool(),
             disable_proposal_forwarding: random.bool(),
             read_mode: one_of(random, &[ReadMode::Safe, ReadMode::Lease]),
+            read_tag: ReadTag::Random,
             is_restarted: random.u8(..4) == 0,
             write_ticks_max: ticks(random, &[0, 1, 4, 10]),
             patient_elections: random.bool(),
@@ -102,7 +103,7 @@ pub(crate) struct Habits {
     pub(crate) saves_members: bool,
     /// Compacts the storage without `RawNode::compact`.
     pub(crate) compacts_quietly: bool,
-    /// Has a storage without `members_index`, which returns the members at `Config::applied`.
+    /// Has a storage whose `members_index` is `None`, and which returns the members at `Config::applied`.
     pub(crate) has_own_members: bool,
     pub(crate) choices: Choices,
 }

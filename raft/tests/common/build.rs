@@ -168,6 +168,7 @@ pub fn server(n: u64, group: &[u64]) -> Setup {
     config.pre_vote = false;
     config.check_quorum = false;
     config.heartbeat_ticks = 1;
+    config.read_tag = raft::ReadTag::Off;
     Setup {
         config,
         conf_state: voters(group),

@@ -123,32 +123,6 @@ fn a_lost_read_does_not_hold_up_the_next() -> Fallible {
 }
 
 #[test]
-fn a_reply_from_before_a_restart_confirms_nothing() -> Fallible {
-    let disks = new_disks(0);
-    let mut group = start(&disks)?;
-    let leader = group.settle()?;
-    let follower = (leader + 1) % 3;
-    let _before = read(&mut group, follower);
-    let late = run_without(&mut group, |it| matches!(it.body, Body::ReadIndexReply { .. }))?;
-
-    let founders = ConfState::of_voters(group.servers.iter().map(|it| it.raw.id()));
-    let id = group.servers.remove(follower).raw.id();
-    group.servers.insert(follower, Server::start(id, founders, disks[follower].mount())?);
-    (0..5).try_for_each(|_| group.settle().map(drop))?;
-    group.cut_off = Some(follower);
-    add(&mut group, leader, 1)?;
-
-    let answer = read(&mut group, follower);
-    late.into_iter().try_for_each(|reply| group.servers[follower].raw.step(reply))?;
-    group.run_until_idle()?;
-    assert!(
-        answer.try_recv() != Ok(0),
-        "a late reply makes a read stale. Do your contexts begin again after a restart?"
-    );
-    Ok(())
-}
-
-#[test]
 fn under_random_faults_no_read_is_stale() -> Fallible {
     for seed in 0..100 {
         let (mut faulty, mut reads) = (FaultyGroup::start::<3>(seed)?, Vec::new());

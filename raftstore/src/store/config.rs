@@ -122,6 +122,8 @@ impl StoreConfig {
             lazy_commits: !M::ANSWERS_ON_FOLLOWERS,
             // Otherwise, a region can get stuck if its leader fails during a membership change.
             commit_hints: true,
+            // Our contexts include the incarnation.
+            read_tag: raft::ReadTag::Off,
             seed: self.seed ^ region.0.rotate_left(32) ^ self.incarnation.rotate_left(16),
             ..raft::Config::new(peer)
         }

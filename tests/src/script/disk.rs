@@ -86,4 +86,8 @@ impl Storage for ScriptStorage {
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
         Ok(self.latest())
     }
+
+    fn members_index(&self) -> Option<raft::Index> {
+        None
+    }
 }

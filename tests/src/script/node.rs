@@ -57,6 +57,7 @@ impl Default for Template {
             write_ticks_max: 0,
             applied: 0,
             read_mode: ReadMode::Safe,
+            read_tag: raft::ReadTag::Off,
             ..Config::new(FIRST)
         };
         Template {

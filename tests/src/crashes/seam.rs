@@ -284,6 +284,10 @@ impl Disk for Seam {
         self.disk.remove(name)
     }
 
+    fn restore(&self) -> io::Result<()> {
+        self.disk.restore()
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         self.whole(DiskCall::FsyncDir)?;
         self.disk.sync_dir()?;

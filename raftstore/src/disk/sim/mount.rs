@@ -119,6 +119,16 @@ impl Disk for Mounted {
         Ok(())
     }
 
+    /// Simulated files have no holes.
+    fn allocate(&self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// No other program can touch them.
+    fn restore(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.disk.state.lock();
         state.begin_whole(self.epoch, Operation::SyncDir, "")?;

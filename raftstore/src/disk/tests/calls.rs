@@ -39,11 +39,15 @@ impl Calls {
     /// Checks that the calls since the last check end with these. Repeated ones count once.
     #[track_caller]
     fn end_with(&mut self, expected: &str) {
+        let calls = self.take();
+        assert!(calls.ends_with(expected), "expected: {expected}\n   found: {calls}");
+    }
+
+    fn take(&mut self) -> String {
         let lines = io::read_to_string(&mut self.0).expect("text");
         let mut calls = Vec::from_iter(lines.lines().filter_map(describe));
         calls.dedup();
-        let calls = calls.join(", ");
-        assert!(calls.ends_with(expected), "expected: {expected}\n   found: {calls}");
+        calls.join(", ")
     }
 }
 
@@ -120,4 +124,19 @@ fn new_directories_and_the_copies_of_lost_files_are_synced() {
         "sync b, {restored}, write {note}, sync {note}, sync moved, \
          write copy.tmp, sync copy.tmp, rename, sync moved"
     ));
+}
+
+#[test]
+fn opening_the_log_syncs_a_fresh_copy_and_its_path() {
+    let Some(mut calls) = Calls::trace() else { return };
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let copy = root.path().join("copies/data");
+    fs::create_dir_all(&copy).expect("there is room");
+    for name in ["checkpoint", "state"] {
+        fs::write(copy.join(name), "copied").expect("there is room");
+    }
+
+    let _lock = open_dir(&copy, WriteRoute::Written).lock_log().expect("free");
+    let found = calls.take();
+    assert!(found.contains("sync checkpoint, sync state, sync copies"), "{found}");
 }

@@ -11,7 +11,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use kv_db::internal::{Cluster, ClusterError, LocalStore, open_unsynced};
 use raftstore::identity::ClusterId;
 use raftstore::node::{NodeError, NodeHandle, Proposal};
-use raftstore::transport::Transport;
+use raftstore::transport::PacketTransport;
 use raftstore::{Epoch, RegionId, StoreId};
 
 use crate::answer::Answer;
@@ -112,7 +112,10 @@ impl LocalStore for RunningStore {
         StoreOptions::new(store, ClusterId(1), founders, data)
     }
 
-    fn start(options: StoreOptions, transport: Arc<dyn Transport>) -> Result<Self, ClusterError> {
+    fn start(
+        options: StoreOptions,
+        transport: Arc<dyn PacketTransport>,
+    ) -> Result<Self, ClusterError> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         Ok(RunningStore::start(options, transport, listener)?)
     }

@@ -112,6 +112,10 @@ pub enum BenchError {
     /// A signal has ended the run. The results cover the time until then.
     #[error("the benchmark was interrupted")]
     Interrupted,
+    #[error(
+        "the requests have fallen behind --rate, so the latencies are lower bounds. Try a lower rate, or more --clients"
+    )]
+    RateMissed,
 }
 
 impl BenchError {
@@ -288,6 +292,9 @@ pub(crate) fn run_with(options: &BenchOptions, extras: &BenchExtras) -> Result<(
     let _ = out.write_all(report.table().as_bytes()).and_then(|()| out.flush());
     match report.verdict.wrong.len() {
         0 if extras.interrupt.load(Ordering::Relaxed) => Err(BenchError::Interrupted),
+        0 if report.points.iter().any(|it| it.measured.has_missed_rate) => {
+            Err(BenchError::RateMissed)
+        }
         0 => Ok(()),
         lost => Err(BenchError::Missing(lost)),
     }

@@ -105,8 +105,8 @@ fn an_open_loop_keeps_its_rate() {
 fn check_open_loop() -> u64 {
     let dir = TempDir::new().unwrap();
     let args = ["commit", "--clients", "4", "--rate", "100", "--json", "figures.json"];
-    let (code, _, errors) = bench(dir.path(), &args);
-    assert_eq!(code, Some(0), "{errors}");
+    let (code, table, errors) = bench(dir.path(), &args);
+    assert_eq!(code, Some(table.contains("RATE MISSED").into()), "{errors}");
     let json = fs::read_to_string(dir.path().join("figures.json")).unwrap();
     let json: Value = serde_json::from_str(&json).unwrap();
     let done = json["verified"]["acknowledged_writes"].as_u64().unwrap();
@@ -117,8 +117,10 @@ fn check_open_loop() -> u64 {
 #[test]
 fn a_missed_rate_is_named_and_a_bad_path_is_refused_first() {
     let dir = TempDir::new().unwrap();
-    let (code, table, errors) = bench(dir.path(), &["--clients", "1", "--rate", "100000000"]);
-    assert_eq!(code, Some(0), "{errors}");
+    let args = ["--clients", "1", "--rate", "100000000", "--json", "missed.json"];
+    let (code, table, errors) = bench(dir.path(), &args);
+    assert!(code == Some(1) && errors.contains("fallen behind --rate"), "{errors}");
+    assert!(dir.path().join("missed.json").exists());
     assert!(table.contains("RATE MISSED") && !table.contains(" 0 ns"), "{table}");
 
     // A run would complain about the address instead.
@@ -149,7 +151,7 @@ fn a_given_number_of_keys_is_filled_and_the_page_shows_latency_over_time() {
     let dir = TempDir::new().unwrap();
     let args = ["put", "--keys", "1000", "--clients", "3", "--rate", "100", "--html", "page.html"];
     let (code, table, errors) = bench(dir.path(), &args);
-    assert_eq!(code, Some(0), "{errors}");
+    assert_eq!(code, Some(table.contains("RATE MISSED").into()), "{errors}");
     assert!(table.contains("writes on 1000 keys: none is missing"), "{table}");
     assert!(
         fs::read_to_string(dir.path().join("page.html")).unwrap().contains("Latency over time")

@@ -13,7 +13,6 @@
 //! | `Peer::learner`, `Region::conf_state()` | `Region::conf` |
 //! | `Claim::new(&*disk, store, cluster)` | `Claim::new(disk, store, cluster, &founders)` |
 //! | `Identity::read`, `decode` | `StoreFile::read`, then `identity()` |
-//! | `Acquaintances`, `Transport::introduce` | the `Claim` that `Transport::start` receives |
 //! | `NodeHandle::start` with `OpenLog` or `NodeLog` | `NodeHandle::start(config, machine, claim, wal, &recovered.groups, transport)` |
 //! | `start` with a closure, `storage_of` | pass `&wal.reader()` |
 //! | `MemoryLog`, `SyncMode` | a `Wal` on a `SimDisk`, or on your own `Disk` |

@@ -52,6 +52,21 @@ pub struct Epoch {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
+impl ClusterId {
+    /// The upper half of an id that stands for the state of its founders. Those of restored clusters
+    /// have bit 40, which this lacks.
+    const OF_STATE: u64 = 0x5354_4054;
+
+    /// Returns the id of a cluster whose founders bring a state with this checksum.
+    pub(crate) fn of_state(checksum: u32) -> ClusterId {
+        ClusterId(ClusterId::OF_STATE << 32 | u64::from(checksum))
+    }
+
+    pub(crate) fn is_of_state(self) -> bool {
+        self.0 >> 32 == ClusterId::OF_STATE
+    }
+}
+
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

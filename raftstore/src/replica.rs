@@ -1,6 +1,9 @@
 //! Replicates a [`State`]. If you're new to this crate, start here.
 
 mod builder;
+mod founder;
+mod members;
+mod note;
 mod repair;
 mod salvage;
 #[cfg(feature = "tcp")]
@@ -9,14 +12,12 @@ mod tcp;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use self::builder::ReplicaBuilder;
-use crate::cluster::{StoreChange, StoreChangeError};
 use crate::identity::IdentityError;
-use crate::machine::Unknown;
 use crate::node::{ClusterWatch, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
-use crate::region::{Health, Region, RegionId, StoreId, next_step};
+use crate::region::{RegionId, StoreId};
 use crate::state::{
     Caller, Freshness, ReplicaError, ReplicaFuture, State, StateMachine, StateService,
 };
@@ -27,14 +28,12 @@ use crate::wal::WalError;
 /// The pause between two checks whether the members have changed.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A store that a change needs gets this many election timeouts to connect, since it may have just joined.
-const CONNECT_TIMEOUTS: u32 = 2;
-
 /// A replica of the state `S`, as run by every store of the cluster.
 ///
-/// On startup, call [`Replica::resume`] if the directory already contains a store. If not,
-/// [`Replica::open`] creates a cluster together with other stores, and [`Replica::join`] joins
-/// an existing one. These three need the default feature `tcp`. They are short forms of
+/// [`Replica::open`] creates a cluster together with other stores, and [`Replica::join`] joins an
+/// existing one. All later starts call [`Replica::resume`]. Let an operator choose the first two: a
+/// directory may also be empty because its disk is missing, and a lone founder would then serve a new,
+/// empty cluster. These three need the default feature `tcp`. They are short forms of
 /// [`Replica::builder`].
 ///
 /// All stores must be running to create a cluster, but from then on, a majority is enough. A
@@ -52,6 +51,8 @@ pub struct Replica<S: State> {
     service: Arc<StateService<S>>,
     timeout: Duration,
     election_timeout: Duration,
+    /// Whether addresses are for TCP, rather than for a transport of the program.
+    is_tcp: bool,
     _ticker: Ticker,
 }
 
@@ -67,7 +68,10 @@ pub enum ReplicaOpenError {
     Log(#[from] WalError),
     #[error(transparent)]
     Node(#[from] NodeStartError),
-    #[error("{} does not contain a store. Create a cluster with `open`, or join one with `join`", .0.display())]
+    #[error(
+        "{} does not contain a store. If it had one, mount its disk. For a first start, create a cluster with \
+         `open`, or join one with `join`", .0.display()
+    )]
     NoStore(PathBuf),
     #[error("store {0} has no address")]
     NoAddress(StoreId),
@@ -149,120 +153,6 @@ impl<S: State> Replica<S> {
         self.service.read_async(look)
     }
 
-    /// Removes a store, transfers leadership, or changes the number of voters. Returns
-    /// [`ReplicaError::Stores`] if that's impossible.
-    ///
-    /// | change | `Ok` means |
-    /// |---|---|
-    /// | `Lead` | The target leads. If it doesn't within the request timeout, the error is [`ReplicaError::Unknown`], since it may still take over. |
-    /// | `Replicas`, `Leave` | The change is complete, unless a store that it needs isn't connected, the request timeout has passed, or this store has ended. The cluster then completes it later, unless another change undoes it. |
-    /// | `Join`, `Keep` | The change is recorded. A new store catches up later, and only then gets a vote. |
-    ///
-    /// To wait for the rest, [`watch`](Replica::watch) the voters and learners. With a transport
-    /// that has no connections, only the leader can tell that a store is absent.
-    pub fn change_stores(&self, change: &StoreChange) -> Result<u64, ReplicaError> {
-        if matches!(change, StoreChange::Version(_)) {
-            // Happens automatically.
-            return Ok(0);
-        }
-
-        let deadline = Instant::now() + self.timeout;
-        let result = block_on(self.service.start_change(change))?;
-        if matches!(change, StoreChange::Replicas(_) | StoreChange::Leave(_)) {
-            self.await_members(change, deadline);
-        }
-
-        // The leader only begins to hand over when it has applied the entry.
-        while matches!(change, StoreChange::Lead(to) if self.leader() != Some(to.0)) {
-            if self.node.is_ended() {
-                return Err(ReplicaError::Unknown(Unknown::ShuttingDown));
-            }
-            if Instant::now() >= deadline {
-                return Err(ReplicaError::Unknown(Unknown::Deadline));
-            }
-            std::thread::sleep(PAUSE);
-        }
-        Ok(result)
-    }
-
-    /// Waits while the leader has steps left to take, and the stores for them are connected.
-    fn await_members(&self, change: &StoreChange, deadline: Instant) {
-        let patient_until = Instant::now() + CONNECT_TIMEOUTS * self.election_timeout;
-        while let Some(status) = self.node.status(RegionId::FIRST)
-            && !self.node.is_ended()
-            && Instant::now() < deadline
-        {
-            // At first, the status may be older than the answer. Later, another change may have undone ours.
-            let is_early = Instant::now() < patient_until;
-            let mut region = Region::clone(&status.region);
-            let is_stale = is_early && region.change_stores(change).is_err();
-
-            let mut absent = self.stores();
-            absent.retain(|store| !is_early && store.is_absent());
-            let health = |id| {
-                let store = region.peer(id).map(|peer| peer.store);
-                Health {
-                    is_ready: absent.iter().all(|it| Some(it.id) != store),
-                    ..Health::default()
-                }
-            };
-            let leader = status.leader.and_then(|store| region.peer_on(store));
-            let step = next_step(&region, leader.map_or(status.peer, |peer| peer.id), health);
-            if !is_stale && step.is_none() && region.conf.voters_outgoing.is_empty() {
-                return;
-            }
-            std::thread::sleep(PAUSE);
-        }
-    }
-
-    /// Lets a new store join the cluster. It will listen at `address`, and needs the returned
-    /// ticket for [`Replica::join`] (keep it secret, because anyone who has it can join). If
-    /// `replaces` is set, that store is removed. If another store already has this address, you get
-    /// [`ReplicaError::AddressInUse`]; to take it over, stop that store and pass it as `replaces`.
-    pub fn admit(&self, address: &str, replaces: Option<u64>) -> Result<Vec<u8>, ReplicaError> {
-        let (mut known, replaces) = (self.stores(), replaces.map(StoreId));
-        known.retain(|store| !store.is_leaving);
-        if let Some(store) = replaces.filter(|id| known.iter().all(|store| store.id != *id)) {
-            return Err(ReplicaError::Stores(StoreChangeError::Unknown(store.0)));
-        }
-        let (start, address) = (fastrand::u64(1..), address.to_owned());
-        if let Some(old) = known.iter().find(|store| store.address == address)
-            && (replaces != Some(old.id) || old.is_connected == Some(true))
-        {
-            return Err(ReplicaError::AddressInUse { store: old.id, address });
-        }
-        let change = StoreChange::Join { start, address: address.clone(), replaces };
-        let store = StoreId(self.change_stores(&change)?);
-        self.ticket(store, start).map_err(|why| ReplicaError::NoTicket { store, why })
-    }
-
-    /// Waits until a new store is a member, and returns its record and the state.
-    fn ticket(&self, store: StoreId, start: u64) -> Result<Vec<u8>, String> {
-        let deadline = Instant::now() + self.timeout;
-        let image = poll_until(deadline, || {
-            let image = block_on(self.service.read_image(store)).map_err(|error| match error {
-                // Their own texts would add that nothing was done.
-                ReplicaError::Refused(why) => why.to_string(),
-                ReplicaError::Stopped(why) => why,
-                other => other.to_string(),
-            })?;
-            image.transpose()
-        })?;
-        let record = poll_until(deadline, || Ok(self.node.invite(store, start)))?.to_copy();
-
-        if image.view.region.replicas == 1 {
-            log::warn!(
-                "the cluster has a single voter, and stops if that store fails. Once there are three stores, \
-                 pass `StoreChange::Replicas(3)` to `change_stores`"
-            );
-        }
-
-        let mut ticket = (record.len() as u32).to_le_bytes().to_vec();
-        ticket.extend(record);
-        image.write(&mut ticket).map_err(|why| format!("`save` has failed: {why}"))?;
-        Ok(ticket)
-    }
-
     #[must_use]
     pub fn id(&self) -> u64 {
         self.node.store().0
@@ -330,22 +220,6 @@ impl<S: State> Drop for Replica<S> {
     }
 }
 
-/// Waits for a part of a ticket, which exists once the new store is a member.
-fn poll_until<T>(
-    deadline: Instant,
-    part: impl Fn() -> Result<Option<T>, String>,
-) -> Result<T, String> {
-    loop {
-        if let Some(part) = part()? {
-            return Ok(part);
-        }
-        if Instant::now() >= deadline {
-            return Err("it has not become a member in time".to_owned());
-        }
-        std::thread::sleep(PAUSE);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -355,6 +229,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
+    use crate::cluster::StoreChange;
     use crate::command::BODY_BYTES_MAX;
     use crate::disk::{SimDisk, WriteRoute, open_dir};
     use crate::identity::{Claim, ClusterId, Forgotten};
@@ -590,7 +465,7 @@ mod tests {
         let mut watches = stores.each_ref().map(Replica::watch);
         // Repeating these changes does no harm.
         let change = |change| loop {
-            match stores[0].change_stores(&change) {
+            match block_on(stores[0].service.start_change(&change)) {
                 Err(ReplicaError::Unknown(_)) => {}
                 outcome => break outcome.expect("it is possible"),
             }

@@ -1,8 +1,5 @@
 //! What a service needs of a [`Replica`]: upgrades, repairs, and errors that name their cause.
 
-#[path = "../examples/transport/wire.rs"]
-mod wire;
-
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -15,10 +12,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use raft::Body;
 use raftstore::disk::{DirDisk, WriteRoute, open_dir};
-use raftstore::identity::Claim;
 use raftstore::state::{StateMachine, StateOptions};
+use raftstore::transport::Packet;
 use raftstore::transport::local::Network;
-use raftstore::transport::{Packet, Receiver, SendError, Transport};
 use raftstore::{RegionId, Replica, ReplicaBuilder, ReplicaError, State, StoreChange, StoreId};
 use tempfile::TempDir;
 
@@ -169,59 +165,6 @@ fn an_error_of_load_names_the_step_and_the_file() {
 }
 
 #[test]
-fn the_example_of_a_transport_refuses_an_emptied_store() {
-    warnings();
-    let (site, ends) = (Site::new(), Arc::default());
-    let open = |id| {
-        let ends = Arc::clone(&ends);
-        let builder = site.store::<0>(id);
-        let builder = builder.transport(move |id| Arc::new(wire::Wire(id, Arc::clone(&ends))));
-        builder.open(id, [51, 52, 53].map(|id| (id, ""))).expect("it opens")
-    };
-
-    let [one, two, three] = [51, 52, 53].map(open);
-    drop(three);
-    until(|| one.propose("kept").is_ok());
-    drop((one, two));
-
-    std::fs::remove_dir_all(site.dir.path().join("52")).expect("it is not in use");
-    let [two, three] = [52, 53].map(open);
-    let why = two.wait().expect_err("it has lost its data").to_string();
-    assert!(why.contains("a different data directory"), "{why}");
-
-    let _one = open(51);
-    assert_eq!(three.read(|it| it.words.contains("kept")).ok(), Some(true));
-    assert!(!warnings().contains("got a packet from store 5"));
-}
-
-#[test]
-fn packets_without_a_handshake_are_taken_with_one_warning() {
-    struct Careless(StoreId);
-    static RECEIVERS: Mutex<Vec<(StoreId, Arc<dyn Receiver>)>> = Mutex::new(Vec::new());
-    impl Transport for Careless {
-        fn start(&self, _: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
-            RECEIVERS.lock().push((self.0, receiver));
-            Ok(())
-        }
-        fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {
-            let found = RECEIVERS.lock().iter().find(|it| it.0 == to).cloned();
-            found.ok_or(SendError::Unreachable)?.1.receive(self.0, packet)
-        }
-        fn stop(&self) {}
-    }
-
-    warnings();
-    let site = Site::new();
-    let stores = [61, 62].map(|id| {
-        let builder = site.store::<0>(id).transport(|id| Arc::new(Careless(id)));
-        builder.open(id, [(61, ""), (62, "")]).expect("it opens")
-    });
-    until(|| stores[0].propose("word").is_ok());
-    let warning = "store 61: got a packet from store 62 without a handshake";
-    assert_eq!(warnings().matches(warning).count(), 1);
-}
-
-#[test]
 fn the_warning_names_a_slow_machine() {
     warnings();
     let site = Site::new();
@@ -337,7 +280,8 @@ fn the_state_that_a_founder_brings_is_saved_once() {
         |store: &Replica<Words>| store.read(|it| Vec::from_iter(it.words.clone()).join(" "));
 
     fails(with(1, "unsavable").open(1, founders(1)), "not now");
-    drop(with(1, "brought").resume().expect("it opens"));
+    fails(site.store::<0>(1).resume(), "does not contain a store");
+    drop(with(1, "brought").open(1, founders(1)).expect("it opens"));
     with(1, "other").open(1, founders(1)).expect("it opens").propose("later").expect("it leads");
 
     let one = site.store(1).resume().expect("it opens");
@@ -357,75 +301,147 @@ fn a_clean_stop_saves_a_state_that_is_slow_to_replay() {
 }
 
 #[test]
-fn a_change_of_members_waits_for_the_stores_that_are_there() {
+fn founders_with_unequal_states_never_begin() {
+    let with = |site: &Site, id, words: &[&str]| {
+        let words = words.iter().map(|word| (*word).to_owned()).collect();
+        site.store::<0>(id).state(Words { words, durable_index: 0 })
+    };
+
     let site = Site::new();
-    let one = site.store::<0>(1).open(1, founders(1)).expect("it opens");
-    let roles = || Vec::from_iter(one.stores().iter().map(|store| store.role));
-    let tickets = ["two", "three"].map(|address| one.admit(address, None).expect("it leads"));
+    let hasty = with(&site, 1, &["a"]).request_timeout(Duration::from_millis(50));
+    let one = hasty.open(1, founders(3)).expect("it opens");
+    let others = [with(&site, 2, &["b"]), site.store(3)];
+    let _others = Vec::from_iter(
+        (2..).zip(others).map(|(id, it)| it.open(id, founders(3)).expect("it opens")),
+    );
+    let names_state =
+        |why: ReplicaError| why.to_string().matches("with a different `state`").count() == 2;
+    until(|| one.read(|_| ()).is_err_and(names_state));
 
-    let began = Instant::now();
-    assert_eq!(one.change_stores(&StoreChange::Replicas(2)), Ok(0));
-    assert!(began.elapsed().as_secs() < 60, "it has waited until the request timeout");
-    assert_eq!(roles(), ["leader", "learner", "learner"], "neither runs");
-    assert_eq!(one.change_stores(&StoreChange::Replicas(1)), Ok(0));
-    assert_eq!(one.change_stores(&StoreChange::Leave(StoreId(3))), Ok(0));
-    assert_eq!(roles(), ["leader", "learner"]);
+    // Later starts take the id from the directory, and a store without one is still recognized.
+    let site = Site::new();
+    let stores = [1, 2].map(|id| with(&site, id, &["a"]).open(id, founders(2)).expect("it opens"));
+    assert_eq!(stores[1].read(|it| it.words.len()), Ok(1));
+    drop(stores);
+    let [_one, two] = [1, 2].map(|id| site.open::<0>(id, 2));
+    assert_eq!(two.read(|it| it.words.len()), Ok(1));
+    drop(two);
+    std::fs::remove_dir_all(site.dir.path().join("2")).expect("it is not in use");
+    let emptied = with(&site, 2, &["b"]).open(2, founders(2)).expect("it opens");
+    fails(emptied.wait(), "a different data directory");
 
-    let two = site.store::<0>(2).join(&tickets[0]).expect("it joins");
-    until(|| two.change_stores(&StoreChange::Replicas(2)).is_ok());
-    assert!(two.stores().iter().all(|store| store.role != "learner"));
-
-    until(|| two.change_stores(&StoreChange::Replicas(1)).is_ok());
-    until(|| two.change_stores(&StoreChange::Leave(StoreId(1))).is_ok());
-    assert_eq!(two.stores().len(), 1);
+    // An empty state is the same as none, but no other can take its place later.
+    let site = Site::new();
+    let (one, two) =
+        (with(&site, 1, &[]).open(1, founders(2)).expect("it opens"), site.open::<0>(2, 2));
+    assert_eq!(one.read(|it| it.words.len()), Ok(0));
+    drop(two);
+    fails(with(&site, 2, &["late"]).resume(), "founded without a `state`");
 }
 
 #[test]
-fn a_change_of_members_is_ok_at_the_deadline_and_on_the_store_that_leaves() {
-    let site = Site::new();
-    let ticket = site.open::<0>(1, 1).admit("two", None).expect("it leads");
-    let two = site.store::<0>(2).join(&ticket).expect("it joins");
-
-    // The learner answers heartbeats, but never catches up.
-    site.network.add_filter(Arc::new(|_, _, packet| {
-        if let Packet::Raft(messages) = packet {
-            messages.retain(|it| !matches!(it.message.body, Body::AppendEntriesReply(_)));
-        }
-        true
-    }));
-    let hasty = site.store::<0>(1).request_timeout(Duration::from_millis(300));
-    let one = hasty.resume().expect("it opens");
-    until(|| one.change_stores(&StoreChange::Replicas(2)).is_ok());
-    assert_eq!(one.stores()[1].role, "learner");
-    until(|| one.change_stores(&StoreChange::Replicas(1)).is_ok());
-    drop(one);
-
-    site.network.clear_filters();
-    let (one, began) = (site.store::<0>(1).resume().expect("it opens"), Instant::now());
-    assert_eq!(one.change_stores(&StoreChange::Leave(StoreId(1))), Ok(0));
-    assert!(began.elapsed().as_secs() < 60, "it has waited until the request timeout");
-    until(|| two.stores().len() == 1);
-}
-
-#[test]
-fn a_stop_ends_the_wait_for_members() {
+fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
     let site = Site::new();
     let one = site.open::<0>(1, 1);
-    let tickets = ["two", "three"].map(|address| one.admit(address, None).expect("it leads"));
-    let two = site.store::<0>(2).join(&tickets[0]).expect("it joins");
-    let is_recorded =
-        || two.node().status(RegionId::FIRST).is_some_and(|it| it.region.replicas == 3);
+    let replicas = || one.node().status(RegionId::FIRST).expect("it runs").region.replicas;
+    let join = |id: u64, replaces| {
+        let ticket = one.admit(&id.to_string(), replaces).expect("it has a leader");
+        site.store::<0>(id).join(&ticket).expect("it joins")
+    };
 
-    // A follower can't tell that store 3 is absent, so it goes on waiting.
-    let began = Instant::now();
+    let _two = join(2, None);
+    assert_eq!(replicas(), 1);
+    // This is what a crash before the raise leaves behind.
+    let interrupted = StoreChange::Join { start: 7, address: "4".to_owned(), replaces: None };
+    assert_eq!(one.change_stores(&interrupted), Ok(3));
+    until(|| one.stores().len() == 3);
+    let four = join(4, Some(3));
+    assert_eq!(replicas(), 3);
+    one.watch().find(|view| view.voters == [1, 2, 4]).expect("it runs");
+
+    until(|| one.change_stores(&StoreChange::Replicas(1)).is_ok());
+    until(|| one.change_stores(&StoreChange::Lead(StoreId(1))).is_ok() || one.leader() != Some(4));
+    drop(four);
+    let _later = [join(5, Some(4)), join(6, None)];
+    assert_eq!(replicas(), 1);
+}
+
+#[test]
+fn a_change_of_members_is_only_ok_once_it_is_complete() {
+    let site = Site::new();
+    let ticket = site.open::<0>(1, 1).admit("two", None).expect("it leads");
+
+    // The second store doesn't run, so it can get no vote.
+    let one =
+        site.store::<0>(1).request_timeout(Duration::from_millis(300)).resume().expect("it opens");
+    let is_unknown = |change: StoreChange| match one.change_stores(&change) {
+        Ok(_) => panic!("{change:?} is incomplete"),
+        Err(error) => matches!(error, ReplicaError::Unknown(_)),
+    };
+    until(|| is_unknown(StoreChange::Replicas(2)));
+    until(|| one.change_stores(&StoreChange::Replicas(1)).is_ok());
+    until(|| is_unknown(StoreChange::Leave(StoreId(1))) && one.stores()[0].is_leaving);
+    until(|| one.change_stores(&StoreChange::Keep(StoreId(1))).is_ok());
+    drop(one);
+
+    let [one, two] =
+        [site.store::<0>(1).resume(), site.store(2).join(&ticket)].map(|it| it.expect("it opens"));
+    until(|| two.change_stores(&StoreChange::Replicas(2)).is_ok());
+    until(|| two.change_stores(&StoreChange::Replicas(1)).is_ok());
+    assert_eq!(one.change_stores(&StoreChange::Leave(StoreId(1))), Ok(0));
+    assert!(one.node().has_left());
+    until(|| two.change_stores(&StoreChange::Leave(StoreId(1))).is_ok());
+    assert_eq!(two.read(|_| ()), Ok(()));
+}
+
+#[test]
+fn a_stop_ends_the_wait_for_a_removal_with_an_unknown_outcome() {
+    let site = Site::new();
+    let one = site.open::<0>(1, 1);
+    one.admit("two", None).expect("it leads");
+
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            until(|| two.change_stores(&StoreChange::Replicas(3)).is_ok() || is_recorded());
-        });
-        until(is_recorded);
-        two.stop().expect("it stops");
+        let removal = scope.spawn(|| one.change_stores(&StoreChange::Leave(StoreId(1))));
+        until(|| one.stores()[0].is_leaving);
+        one.stop().expect("it stops");
+        let outcome = removal.join().expect("no panic");
+        assert_eq!(outcome, Err(ReplicaError::Unknown(raftstore::Unknown::ShuttingDown)));
     });
-    assert!(began.elapsed().as_secs() < 60, "it has waited until the request timeout");
+}
+
+#[test]
+#[cfg(feature = "tcp")]
+fn lists_and_addresses_that_the_server_refuses_are_refused() {
+    let dir = TempDir::new().expect("a directory");
+    let store = || Replica::<Words>::builder(dir.path().join("1")).listen("127.0.0.1:0");
+    let open = |second| store().open(1, [(1, "127.0.0.1:1"), second]);
+    fails(open((1, "127.0.0.1:2")), "store 1 is listed twice");
+    fails(open((2, "127.0.0.1:1")), "the address 127.0.0.1:1 is listed twice");
+    fails(open((2, "127.0.0.1")), "HOST:PORT");
+    fails(open((2, "0.0.0.0:2")), "cannot connect to 0.0.0.0:2");
+    fails(store().address(2, "host").open(1, [(1, "127.0.0.1:1")]), "HOST:PORT");
+    fails(
+        Site::new().store::<0>(1).open(1, [(1, ""), (2, ""), (2, "")]),
+        "store 2 is listed twice",
+    );
+    assert!(!dir.path().join("1").exists());
+
+    let one = store().open(1, [(1, "127.0.0.1:1")]).expect("it opens");
+    fails(one.admit("https://127.0.0.1:2", Some(1)), "HOST:PORT");
+    assert!(matches!(&one.stores()[..], [only] if !only.is_leaving));
+}
+
+#[test]
+#[cfg(feature = "tcp")]
+fn a_store_that_other_machines_can_reach_needs_a_choice_about_tls_and_remembers_it() {
+    let dir = TempDir::new().expect("a directory");
+    let store = || Replica::<Words>::builder(&dir).listen("0.0.0.0:0");
+    fails(store().open(1, [(1, "127.0.0.1:1")]), "Call `.tls(dir)`");
+    assert_eq!(std::fs::read_dir(&dir).expect("it exists").count(), 0);
+
+    drop(store().no_tls().open(1, [(1, "127.0.0.1:1")]).expect("it opens"));
+    fails(store().tls("no such directory").resume(), "no such directory");
+    drop(store().resume().expect("the last start that succeeded had `no_tls`"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::region::StoreId;
 pub enum Contact {
     /// Nothing answers as this store. Its port may be open, or another store may have its address.
     Silent,
-    /// Something answers at this address, or calls from it, but TLS fails before it can say who it is.
+    /// Something answers at this address, or calls from it, but TLS or its account keeps it from saying who it is.
     Hidden(String),
     /// The store answers, but messages can't travel in both directions.
     Partial,
@@ -41,7 +41,6 @@ impl Contact {
 
 impl Claim {
     /// Returns whether a store that was refused is nevertheless a member with its data.
-    #[cfg(feature = "tcp")]
     pub(crate) fn is_member_despite(&self, why: &super::Objection, hello: &super::Hello) -> bool {
         use super::Objection::{Disk, OtherSettings, TooNew, TooOld};
         matches!(why, TooOld { .. } | TooNew { .. } | OtherSettings(_) | Disk(_))

@@ -89,7 +89,7 @@ use crate::region::RegionId;
 use crate::snapshot::ReceiveError;
 use crate::start::{Directory, DirectoryError, StartError, Started};
 use crate::store::StoreConfig;
-use crate::transport::Transport;
+use crate::transport::PacketTransport;
 use crate::wal::{GroupLog, Wal, WalError};
 
 pub use crate::forward::{Proposal, Service};
@@ -214,7 +214,7 @@ impl<M: Machine> NodeHandle<M> {
         mut config: NodeConfig,
         machine: M,
         directory: Directory,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
     ) -> Result<NodeHandle<M>, NodeStartError> {
         config.store.seed = directory.disk().random();
         NodeHandle::launch(config, machine, directory, transport)
@@ -228,7 +228,7 @@ impl<M: Machine> NodeHandle<M> {
         claim: Claim,
         wal: Wal,
         groups: &BTreeMap<RegionId, GroupLog>,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
     ) -> Result<NodeHandle<M>, NodeStartError> {
         NodeHandle::launch(config, machine, Directory::of(claim, wal, groups.clone()), transport)
     }
@@ -237,7 +237,7 @@ impl<M: Machine> NodeHandle<M> {
         config: NodeConfig,
         machine: M,
         directory: Directory,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
     ) -> Result<NodeHandle<M>, NodeStartError> {
         let election = config.tick * config.store.election_ticks;
         directory.claim().set_settings(Settings {

@@ -26,13 +26,6 @@ pub struct StoreStatus {
     pub is_connected: Option<bool>,
 }
 
-impl StoreStatus {
-    /// Returns whether the store is known to be disconnected or, without connections, to be silent.
-    pub(crate) fn is_absent(&self) -> bool {
-        self.is_connected.or(self.seen.map(|(_, is_active)| is_active)) == Some(false)
-    }
-}
-
 impl fmt::Display for StoreStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "id={} role={}", self.id, self.role)?;

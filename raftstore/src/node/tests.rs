@@ -96,7 +96,7 @@ impl Cluster {
         self.start_with(id, transport);
     }
 
-    fn start_with(&mut self, id: StoreId, transport: Arc<dyn Transport>) {
+    fn start_with(&mut self, id: StoreId, transport: Arc<dyn PacketTransport>) {
         let place = &self.places[&id];
         let claim = Claim::new(Arc::clone(&place.disk), id, ClusterId(1), &STORES).expect("free");
         let options = WalOptions { segment_bytes: 1 << 20 };

@@ -1,6 +1,9 @@
 //! The system calls of Linux.
 #![allow(unsafe_code, reason = "rustix doesn't wrap all of these calls")]
 
+#[cfg(feature = "tcp")]
+mod sockets;
+
 use std::ffi::c_int;
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -18,6 +21,8 @@ use rustix::net::{SendFlags, sockopt};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
+#[cfg(feature = "tcp")]
+pub(crate) use self::sockets::socket_owner;
 use super::FileSystem;
 
 /// Sends without waiting, even on a blocking socket, and without `SIGPIPE`.

@@ -3,6 +3,7 @@
 
 use std::ffi::{CStr, c_int};
 use std::fs::File;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::Path;
@@ -33,6 +34,11 @@ pub(crate) const CLOSED: PollFlags = PollFlags::HUP;
 #[must_use]
 pub fn machine_memory() -> Option<u64> {
     sysctl(c"hw.memsize")
+}
+
+/// macOS doesn't say who owns a TCP socket, so all accounts count as ours.
+pub(crate) fn socket_owner(_: SocketAddr, _: Option<SocketAddr>) -> io::Result<Option<u32>> {
+    Ok(Some(rustix::process::geteuid().as_raw()))
 }
 
 /// Only glibc needs this.

@@ -8,6 +8,7 @@
 //! | direct writes | `O_DIRECT` | none, so the log uses the written route |
 //! | a clock that counts sleep | `CLOCK_BOOTTIME` | `CLOCK_MONOTONIC_RAW` |
 //! | giving up on a peer | `TCP_USER_TIMEOUT` | `TCP_RXT_CONNDROPTIME` |
+//! | the owner of a socket | `sock_diag` | none |
 //!
 //! Always sync through the standard library: on macOS, `fsync` and `O_DSYNC` leave the data in the
 //! drive's cache. The public items only exist for `kv`.

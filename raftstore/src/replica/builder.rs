@@ -8,7 +8,7 @@ use std::time::Duration;
 
 #[cfg(feature = "tcp")]
 use super::tcp::TcpOptions;
-use super::{Replica, ReplicaOpenError};
+use super::{Replica, ReplicaOpenError, note};
 use crate::disk::{self, Disk, WriteRoute};
 use crate::identity::{Claim, ClusterId, StoreFile};
 use crate::node::{NodeConfig, NodeHandle};
@@ -16,13 +16,14 @@ use crate::region::{ADDRESS_BYTES_MAX, RegionId, StoreId};
 use crate::start::{Directory, begin_after};
 use crate::state::{STATE_FILE, State, StateMachine, StateOptions, StateService};
 use crate::store::StoreConfig;
-use crate::transport::Transport;
+use crate::transport::address::{self, AddressError};
+use crate::transport::{IntoPackets, PacketTransport};
 use crate::wal::WalOptions;
 
-type Connect = dyn FnOnce(StoreId) -> Arc<dyn Transport> + Send;
+type Connect = dyn FnOnce(StoreId) -> Arc<dyn PacketTransport> + Send;
 
-/// The options of a [`Replica`], from [`Replica::builder`]. A store only remembers the addresses, so
-/// set the others at every start.
+/// The options of a [`Replica`], from [`Replica::builder`]. A store only remembers the addresses and
+/// its choice about TLS, so set the others at every start.
 #[must_use = "call `open`, `resume` or `join`"]
 pub struct ReplicaBuilder<S> {
     pub(super) dir: PathBuf,
@@ -32,6 +33,7 @@ pub struct ReplicaBuilder<S> {
     #[cfg(feature = "tcp")]
     pub(super) tcp: TcpOptions,
     transport: Option<Box<Connect>>,
+    pub(super) is_tcp: bool,
     pub(super) state: Option<S>,
 }
 
@@ -51,6 +53,7 @@ impl<S: State> ReplicaBuilder<S> {
             #[cfg(feature = "tcp")]
             tcp: TcpOptions::default(),
             transport: None,
+            is_tcp: cfg!(feature = "tcp"),
             state: None,
         }
     }
@@ -76,22 +79,24 @@ impl<S: State> ReplicaBuilder<S> {
         self
     }
 
-    /// Replaces TCP with the transport that `connect` returns for this store's id.
-    pub fn transport(
+    /// Replaces TCP with the transport that `connect` returns for this store's id: your own
+    /// [`Transport`](crate::transport::Transport) in an `Arc`, or that of a
+    /// [`Network`](crate::transport::local::Network).
+    pub fn transport<T: IntoPackets>(
         mut self,
-        connect: impl FnOnce(StoreId) -> Arc<dyn Transport> + Send + 'static,
+        connect: impl FnOnce(StoreId) -> T + Send + 'static,
     ) -> Self {
-        self.transport = Some(Box::new(connect));
+        self.transport = Some(Box::new(|store| connect(store).into_packets()));
+        self.is_tcp = false;
         self
     }
 
     /// Starts with this state rather than with `S::default()`: one that has opened its own storage
     /// (see [`State::durable_index`]), or the data with which a cluster is founded.
     ///
-    /// A founder saves the state at its first start, which fails if the save does. A failed start
-    /// can leave a store without that state, so pass it to `resume` too, until a start has succeeded.
-    /// From then on, the saved state replaces the given one, unless that has a durable index which
-    /// is as recent. Several founders must bring equal states.
+    /// A founder saves the state at its first start, which fails if the save does. From then on, the
+    /// saved state replaces the given one, unless that has a durable index which is as recent. Several
+    /// founders only create a cluster if their states save the same bytes.
     pub fn state(mut self, state: S) -> Self {
         self.state = Some(state);
         self
@@ -103,8 +108,8 @@ impl<S: State> ReplicaBuilder<S> {
         id: u64,
         peers: impl IntoIterator<Item = (u64, A)>,
     ) -> Result<Replica<S>, ReplicaOpenError> {
-        let peers: BTreeMap<StoreId, String> =
-            peers.into_iter().map(|(id, address)| (StoreId(id), address.into())).collect();
+        let peers = peers.into_iter().map(|(id, address)| (StoreId(id), address.into()));
+        let peers = address::collect(peers, self.is_tcp)?;
         let (store, listed) = (StoreId(id), Vec::from_iter(peers.keys().copied()));
         if !listed.contains(&store) {
             return Err(ReplicaOpenError::NoAddress(store));
@@ -112,23 +117,28 @@ impl<S: State> ReplicaBuilder<S> {
         self.add_addresses(peers);
         let disk = self.open_dir()?;
 
-        // The claim reports a file that can't be read.
-        let record = StoreFile::read(&*disk).ok().flatten();
-        let record = record.filter(|record| are_later_members(record, &listed));
-        let founders = record.as_ref().map_or(listed, StoreFile::founders);
-        self.add_addresses(record.map(|record| record.addresses).unwrap_or_default());
-        self.start(Claim::new(disk, store, ClusterId(0), &founders)?)
+        let record = StoreFile::read(&*disk)?;
+        let cluster = match &record {
+            Some(record) if has_started(record) => record.standing.cluster,
+            _ if listed.len() > 1 => self.new_cluster(record.as_ref())?,
+            _ => ClusterId::default(),
+        };
+        let grown = record.as_ref().filter(|record| are_later_members(record, &listed));
+        let founders = grown.map_or(listed, StoreFile::founders);
+        self.add_addresses(grown.map(|record| record.addresses.clone()).unwrap_or_default());
+        self.start(disk, record, (store, cluster), &founders)
     }
 
     /// Like [`Replica::resume`], with these options.
     pub fn resume(mut self) -> Result<Replica<S>, ReplicaOpenError> {
         let disk = self.open_dir()?;
-        let record = StoreFile::read(&*disk)?;
+        // A founder whose first start has failed may lack the state that it was to bring.
+        let record = StoreFile::read(&*disk)?.filter(has_started);
         let record = record.ok_or_else(|| ReplicaOpenError::NoStore(self.dir.clone()))?;
 
-        let claim = Claim::new(disk, record.store, record.standing.cluster, &record.founders())?;
-        self.add_addresses(record.addresses);
-        self.start(claim)
+        self.add_addresses(record.addresses.clone());
+        let (identity, founders) = ((record.store, record.standing.cluster), record.founders());
+        self.start(disk, Some(record), identity, &founders)
     }
 
     /// Like [`Replica::join`], with these options.
@@ -137,7 +147,7 @@ impl<S: State> ReplicaBuilder<S> {
         let (len, rest) = ticket.split_first_chunk().ok_or_else(cut)?;
         let (record, state) =
             rest.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(cut)?;
-        let record = StoreFile::of_copy(record)?;
+        let mut record = StoreFile::of_copy(record)?;
 
         let disk = self.open_dir()?;
         if StoreFile::read(&*disk)?.is_some() {
@@ -149,6 +159,7 @@ impl<S: State> ReplicaBuilder<S> {
 
         // Until the store exists, the call can be repeated with other options.
         self.add_addresses(record.addresses.clone());
+        self.choose_tls(record.store, &mut record.note)?;
         let transport = self.connect(record.store)?;
         disk::replace(&*disk, STATE_FILE, state)?;
         begin_after(&disk, &record, RegionId::FIRST, StateMachine::<S>::check_file(&*disk)?)?;
@@ -172,11 +183,12 @@ impl<S: State> ReplicaBuilder<S> {
         for (store, address) in &self.addresses {
             require(store.0 != 0, "the ids of stores begin at 1")?;
             require(address.len() <= ADDRESS_BYTES_MAX, "an address is too long")?;
+            self.is_tcp.then(|| address::check(address)).transpose()?;
         }
         #[cfg(feature = "tcp")]
         require(
-            self.transport.is_none() || self.tcp == TcpOptions::default(),
-            "`tls` and `listen` can't be combined with `transport`",
+            self.is_tcp || self.tcp == TcpOptions::default(),
+            "`tls`, `no_tls` and `listen` can't be combined with `transport`",
         )?;
 
         Ok(disk::open_dir(&self.dir, WriteRoute::default())?)
@@ -186,7 +198,7 @@ impl<S: State> ReplicaBuilder<S> {
         self.request_timeout.unwrap_or(Duration::from_secs(10).max(6 * self.election_timeout))
     }
 
-    fn connect(&mut self, store: StoreId) -> Result<Arc<dyn Transport>, ReplicaOpenError> {
+    fn connect(&mut self, store: StoreId) -> Result<Arc<dyn PacketTransport>, ReplicaOpenError> {
         match self.transport.take() {
             Some(connect) => Ok(connect(store)),
             #[cfg(feature = "tcp")]
@@ -196,9 +208,31 @@ impl<S: State> ReplicaBuilder<S> {
         }
     }
 
-    fn start(mut self, claim: Claim) -> Result<Replica<S>, ReplicaOpenError> {
-        let store = claim.identity().store;
+    #[cfg(not(feature = "tcp"))]
+    #[allow(clippy::ptr_arg, reason = "with the feature, it changes the note")]
+    fn choose_tls(&self, _: StoreId, _: &mut String) -> Result<(), ReplicaOpenError> {
+        Ok(())
+    }
+
+    /// Starts a founder, or a store that has run before. `record` is what its directory has.
+    fn start(
+        mut self,
+        disk: Arc<dyn Disk>,
+        record: Option<StoreFile>,
+        (store, cluster): (StoreId, ClusterId),
+        founders: &[StoreId],
+    ) -> Result<Replica<S>, ReplicaOpenError> {
+        let is_first = !record.as_ref().is_some_and(has_started);
+        let mut note = record.map(|record| record.note).unwrap_or_default();
+        self.choose_tls(store, &mut note)?;
+        if is_first {
+            note::set(&mut note, note::NO_STATE, self.state.is_none().then_some(""));
+        }
+        self.check_later_state(&*disk, &note)?;
+
+        let claim = Claim::new(disk, store, cluster, founders)?;
         let transport = self.connect(store)?;
+        claim.set_note(&note)?;
         self.run(claim, StoreConfig::new(store), transport)
     }
 
@@ -206,7 +240,7 @@ impl<S: State> ReplicaBuilder<S> {
         self,
         claim: Claim,
         config: StoreConfig,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
     ) -> Result<Replica<S>, ReplicaOpenError> {
         let timeout = self.timeout();
         let tick = self.election_timeout / StoreConfig::new(config.store).election_ticks;
@@ -227,8 +261,19 @@ impl<S: State> ReplicaBuilder<S> {
 
         let served = node.serve(|host| StateService::new(host, &origin, timeout));
         let (service, _ticker) = served.inspect_err(|_| drop(node.shutdown()))?;
-        Ok(Replica { node, service, timeout, election_timeout: self.election_timeout, _ticker })
+        let (election_timeout, is_tcp) = (self.election_timeout, self.is_tcp);
+        Ok(Replica { node, service, timeout, election_timeout, is_tcp, _ticker })
     }
+}
+
+impl From<AddressError> for ReplicaOpenError {
+    fn from(error: AddressError) -> ReplicaOpenError {
+        ReplicaOpenError::Invalid(error.to_string())
+    }
+}
+
+fn has_started(record: &StoreFile) -> bool {
+    !record.standing.starts.is_empty()
 }
 
 /// Returns whether a list differs from the founders because it has stores that are known to have joined.

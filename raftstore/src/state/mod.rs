@@ -44,8 +44,8 @@ use std::sync::Arc;
 use raft::LogId;
 
 use crate::region::Region;
-pub(crate) use file::Image;
 pub use file::STATE_FILE;
+pub(crate) use file::{Image, checksum};
 pub use future::ReplicaFuture;
 pub use machine::{StateMachine, StateOptions};
 pub(crate) use proposal::Freshness;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::{Packet, Receiver, SendError, SnapshotSink, SnapshotStream, Transport};
+use super::{Packet, PacketTransport, Receiver, SendError, SnapshotSink, SnapshotStream};
 use crate::codec::message::PeerMessage;
 use crate::identity::contact::Contact;
 use crate::identity::{Claim, Objection};
@@ -51,7 +51,7 @@ impl Network {
 
     /// Returns the transport for a store.
     #[must_use]
-    pub fn transport(&self, store: StoreId) -> Arc<dyn Transport> {
+    pub fn transport(&self, store: StoreId) -> Arc<dyn PacketTransport> {
         Arc::new(LocalTransport { network: self.clone(), store })
     }
 
@@ -109,7 +109,7 @@ struct LocalTransport {
     store: StoreId,
 }
 
-impl Transport for LocalTransport {
+impl PacketTransport for LocalTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         let start = claim.start();
         let member = Member { receiver, claim, start };

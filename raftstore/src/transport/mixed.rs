@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::tcp::TcpTransport;
-use super::{Packet, Receiver, SendError, SnapshotStream, Transport};
+use super::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
 use crate::identity::contact::Contact;
@@ -13,7 +13,7 @@ use crate::region::{Region, StoreId};
 
 /// Connects stores in the same process directly, and all others over the network.
 pub struct MixedTransport {
-    near: Arc<dyn Transport>,
+    near: Arc<dyn PacketTransport>,
     far: TcpTransport,
     /// The stores in this process, and the addresses that other processes use for them.
     neighbors: BTreeMap<StoreId, String>,
@@ -23,19 +23,19 @@ impl MixedTransport {
     /// Uses `near` for the stores in `neighbors`, and `far` for all others.
     #[must_use]
     pub fn new(
-        near: Arc<dyn Transport>,
+        near: Arc<dyn PacketTransport>,
         far: TcpTransport,
         neighbors: BTreeMap<StoreId, String>,
     ) -> MixedTransport {
         MixedTransport { near, far, neighbors }
     }
 
-    fn way(&self, to: StoreId) -> &dyn Transport {
+    fn way(&self, to: StoreId) -> &dyn PacketTransport {
         if self.neighbors.contains_key(&to) { self.near.as_ref() } else { &self.far }
     }
 }
 
-impl Transport for MixedTransport {
+impl PacketTransport for MixedTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         claim.set_addresses(&self.neighbors);
         self.near.start(Arc::clone(&claim), Arc::clone(&receiver))?;

@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 
 use super::tls::{MaybeTlsStream, Side, Tls};
-use super::{Packet, Receiver, SendError, SnapshotStream, Transport};
+use super::{Packet, PacketTransport, Receiver, SendError, SnapshotStream, account};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
 use crate::identity::contact::Contact;
@@ -48,7 +48,7 @@ use stream::{Streams, TcpStreamOut};
 #[derive(Clone, Debug)]
 pub struct TcpConfig {
     pub store: StoreId,
-    /// The stores known so far; [`Transport::set_region`] can add more. We resolve host names again
+    /// The stores known so far; [`PacketTransport::set_region`] can add more. We resolve host names again
     /// for each connection.
     pub peers: BTreeMap<StoreId, String>,
     /// Maximum size of each peer's queue. If it's too small, messages are dropped whenever a
@@ -71,7 +71,10 @@ pub struct TcpConfig {
     pub strangers_max: usize,
     /// If set, connections are encrypted, and stores must present a certificate.
     pub tls: Option<Arc<Tls>>,
-    /// Decides which stores are accepted (set by [`Transport::start`]).
+    /// Allows plain text with any machine and account. Without this or `tls`, a store must listen on
+    /// loopback, and only talks to [its own account](super::account).
+    pub no_tls: bool,
+    /// Decides which stores are accepted (set by [`PacketTransport::start`]).
     claim: OnceLock<Arc<Claim>>,
 }
 
@@ -89,6 +92,7 @@ impl TcpConfig {
             silence_max: Duration::from_secs(4),
             strangers_max: 256,
             tls: None,
+            no_tls: false,
             claim: OnceLock::new(),
         }
     }
@@ -99,10 +103,18 @@ impl TcpConfig {
         Ok(MaybeTlsStream::new(socket, session.transpose()?))
     }
 
+    fn is_private(&self) -> bool {
+        self.tls.is_none() && !self.no_tls
+    }
+
     fn claim(&self) -> &Claim {
         self.claim.get().expect("set before any thread starts")
     }
 }
+
+/// Why a store refuses a connection without [`TcpConfig::tls`] or [`TcpConfig::no_tls`].
+const OTHER_ACCOUNT: &str = "it belongs to another account or machine. To allow that, start both stores with --tls or \
+    --no-tls, or call `tls` or `no_tls` on their builders";
 
 /// How long to wait for connections to close.
 const STOP_GRACE: Duration = Duration::from_millis(200);
@@ -117,7 +129,7 @@ pub struct TcpTransport {
 struct Links {
     config: Arc<TcpConfig>,
     by_store: RwLock<BTreeMap<StoreId, Arc<Link>>>,
-    /// Set by [`Transport::start`].
+    /// Set by [`PacketTransport::start`].
     receiver: OnceLock<Arc<dyn Receiver>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -161,8 +173,18 @@ impl Links {
 }
 
 impl TcpTransport {
-    /// Creates a transport that accepts connections on `listener`.
+    /// Creates a transport that accepts connections on `listener`. Fails if other machines could
+    /// reach that, unless `config` chooses for or against TLS.
     pub fn new(config: TcpConfig, listener: TcpListener) -> io::Result<TcpTransport> {
+        if config.is_private() {
+            let address = listener.local_addr()?;
+            if !account::is_loopback(address.ip()) {
+                let why = format!("other machines can reach {address}, so set `tls` or `no_tls`");
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+            }
+            account::check_support()?;
+        }
+
         let config = Arc::new(config);
         let links = Arc::new(Links {
             config: Arc::clone(&config),
@@ -188,7 +210,7 @@ impl TcpTransport {
     }
 }
 
-impl Transport for TcpTransport {
+impl PacketTransport for TcpTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         claim.set_addresses(&self.config.peers);
         // Only the first one counts.

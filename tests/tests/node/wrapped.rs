@@ -38,8 +38,9 @@ impl<const BATCHES: bool> Node for Wrapped<BATCHES> {
         let snapshot = storage.snapshot().unwrap_or_default();
 
         let (id, applied) = (NodeId::new(io.id()).expect("not zero"), snapshot.meta.last);
-        let config =
-            Config { applied: applied.index, seed: io.random(0..u64::MAX), ..Config::new(id) };
+        let seed = io.random(0..u64::MAX);
+        let read_tag = raft::ReadTag::Given(seed);
+        let config = Config { applied: applied.index, seed, read_tag, ..Config::new(id) };
         let raw = RawNode::new(config, Box::new(storage.clone())).expect("a consistent log");
 
         let machine = if applied.index == 0 { Machine::default() } else { restore(&snapshot) };

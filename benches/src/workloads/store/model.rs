@@ -65,6 +65,10 @@ impl Disk for Slow<Arc<dyn Disk>> {
         self.inner.remove(name)
     }
 
+    fn restore(&self) -> io::Result<()> {
+        self.inner.restore()
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         self.inner.sync_dir().inspect(|_| self.model.delay())
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raftstore::codec::message::PeerMessage;
 use raftstore::identity::Claim;
 use raftstore::transport::local::Network;
-use raftstore::transport::{Packet, Receiver, SendError, SnapshotStream, Transport};
+use raftstore::transport::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use raftstore::{Region, StoreId};
 
 use crate::measure::delay::{DelayLine, RoundTrip};
@@ -18,7 +18,7 @@ pub(super) struct DelayedNetwork {
 }
 
 struct InFlight {
-    sender: Arc<dyn Transport>,
+    sender: Arc<dyn PacketTransport>,
     to: StoreId,
     packet: Packet,
 }
@@ -31,7 +31,7 @@ impl DelayedNetwork {
     }
 
     /// Returns the transport for a store. Without a delay, that is the network's own.
-    pub(super) fn transport(&self, store: StoreId) -> Arc<dyn Transport> {
+    pub(super) fn transport(&self, store: StoreId) -> Arc<dyn PacketTransport> {
         let inner = self.network.transport(store);
         match self.line.clone() {
             Some(line) => Arc::new(DelayedTransport { inner, line }),
@@ -41,11 +41,11 @@ impl DelayedNetwork {
 }
 
 struct DelayedTransport {
-    inner: Arc<dyn Transport>,
+    inner: Arc<dyn PacketTransport>,
     line: DelayLine<InFlight>,
 }
 
-impl Transport for DelayedTransport {
+impl PacketTransport for DelayedTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         self.inner.start(claim, receiver)
     }

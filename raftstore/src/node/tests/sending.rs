@@ -8,22 +8,6 @@ use raft::{Body, LogId, Message, NodeId, Snapshot, SnapshotMeta};
 use super::*;
 use crate::snapshot::SendSnapshot;
 use crate::testing::ToyRegion;
-use crate::transport::Receiver;
-
-/// Has only the methods that the compiler asks for.
-struct Minimal;
-
-impl Transport for Minimal {
-    fn start(&self, _: Arc<Claim>, _: Arc<dyn Receiver>) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn send(&self, _: StoreId, _: Packet) -> Result<(), SendError> {
-        Ok(())
-    }
-
-    fn stop(&self) {}
-}
 
 fn cluster() -> Cluster {
     Cluster::new(STORES.map(|id| Place::simulated(&SimDisk::new(id.0))), |_| {})
@@ -43,16 +27,6 @@ fn failure(cluster: &Cluster) -> Box<dyn Error> {
         source: Arc::new(ToyRegion { region, applied: last, commands: vec!["a".into()] }),
     };
     snapshots::stream(&cluster.nodes[&STORES[0]].0, send).expect_err("it fails")
-}
-
-#[test]
-fn the_missing_method_of_a_transport_is_named() {
-    let mut cluster = cluster();
-    cluster.nodes.remove(&STORES[0]).expect("it runs").shutdown().expect("it stops");
-    cluster.start_with(STORES[0], Arc::new(Minimal));
-
-    assert!(failure(&cluster).to_string().contains("`Transport::snapshot`"));
-    cluster.finish();
 }
 
 #[test]

@@ -12,7 +12,7 @@ use raftstore::codec::message::PeerMessage;
 use raftstore::identity::Claim;
 use raftstore::store::internal::Contact;
 use raftstore::transport::local::Network;
-use raftstore::transport::{Packet, Receiver, SendError, SnapshotStream, Transport};
+use raftstore::transport::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use raftstore::{Region, StoreId};
 
 use crate::filter::{CONFIRMED_WITHIN, MessageFilter, Passage};
@@ -60,7 +60,7 @@ impl FilteredNetwork {
         &self.shared.filters
     }
 
-    pub(super) fn transport(&self, from: StoreId) -> Arc<dyn Transport> {
+    pub(super) fn transport(&self, from: StoreId) -> Arc<dyn PacketTransport> {
         let (inner, shared) = (self.network.transport(from), Arc::clone(&self.shared));
         Arc::new(FilteredTransport { from, inner, shared })
     }
@@ -123,7 +123,7 @@ impl Shared {
 #[derive(Clone)]
 struct FilteredTransport {
     from: StoreId,
-    inner: Arc<dyn Transport>,
+    inner: Arc<dyn PacketTransport>,
     shared: Arc<Shared>,
 }
 
@@ -157,7 +157,7 @@ impl FilteredTransport {
     }
 }
 
-impl Transport for FilteredTransport {
+impl PacketTransport for FilteredTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         self.shared.running.write().insert(self.from, (Arc::clone(&claim), Arc::clone(&receiver)));
         self.inner.start(claim, receiver)

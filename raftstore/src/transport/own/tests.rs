@@ -1,0 +1,255 @@
+//! Three stores' links on a simulated network. `tests/transport.rs` runs whole replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fastrand::Rng;
+use raft::{Body, Message, NodeId};
+
+use super::links::{Actions, Arrival, Links, SILENCE_TICKS};
+use crate::codec::message::PeerMessage;
+use crate::disk::SimDisk;
+use crate::identity::contact::Contact;
+use crate::identity::{Claim, ClusterId, Forgotten};
+use crate::region::{Epoch, Region, RegionId, StoreId};
+use crate::transport::Packet;
+use crate::wal::Lsn;
+
+const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
+
+struct Store {
+    claim: Arc<Claim>,
+    links: Links,
+}
+
+struct World {
+    random: Rng,
+    disks: [SimDisk; 3],
+    stores: BTreeMap<StoreId, Store>,
+    /// Each message with the tick at which it arrives.
+    mail: Vec<(u64, StoreId, Vec<u8>)>,
+    now: u64,
+    /// The percentage of messages that are lost, and of those that get each other fault.
+    faults: u8,
+    /// For each packet by its id, the start of its receiver when it was sent, if that ran.
+    sent: Vec<Option<u64>>,
+    /// The ids of the requests that were taken.
+    requests: BTreeSet<u64>,
+    /// The sender and the receiver of each packet that was taken.
+    taken: Vec<[StoreId; 2]>,
+}
+
+impl World {
+    fn new(seed: u64, faults: u8) -> World {
+        let disks = STORES.map(|id| SimDisk::new(seed << 8 | id.0));
+        let (stores, mail, sent, requests, taken) = Default::default();
+        let random = Rng::with_seed(seed);
+        let mut world =
+            World { random, disks, stores, mail, now: 0, faults, sent, requests, taken };
+        STORES.into_iter().for_each(|id| world.start(id, Lsn(0)));
+        world
+    }
+
+    fn disk(&mut self, id: StoreId) -> &mut SimDisk {
+        &mut self.disks[id.0 as usize - 1]
+    }
+
+    fn start(&mut self, id: StoreId, log_end: Lsn) {
+        self.stores.remove(&id);
+        let claim = Arc::new(Claim::new(self.disk(id).mount(), id, ClusterId(0), &STORES).unwrap());
+        claim.begin(log_end).unwrap();
+        self.stores.insert(id, Store { links: Links::new(Arc::clone(&claim)), claim });
+    }
+
+    fn post(&mut self, to: StoreId, mut message: Vec<u8>) {
+        let mut happens = || self.random.u8(..100) < self.faults;
+        let [is_lost, is_late, is_repeated, is_damaged] = [(); 4].map(|()| happens());
+        if is_repeated {
+            self.mail.push((self.now + self.random.u64(..150), to, message.clone()));
+        }
+        if is_damaged {
+            let at = self.random.usize(..message.len());
+            message[at] ^= 1 << self.random.u8(..8);
+        }
+        let delay = if is_late { self.random.u64(..150) } else { 0 };
+        self.mail.extend((!is_lost).then_some((self.now + delay, to, message)));
+    }
+
+    fn carry_out(&mut self, actions: Actions) {
+        actions.messages.into_iter().for_each(|(to, message)| self.post(to, message));
+    }
+
+    /// Sends a request or a message of Raft, and returns its id if the link takes it.
+    fn send(&mut self, from: StoreId, to: StoreId, is_request: bool) -> Option<u64> {
+        let id = self.sent.len() as u64;
+        let [sender, receiver] = [from, to].map(|store| NodeId::new(store.0).unwrap());
+        let message = Message { from: sender, to: receiver, term: id, body: Body::TimeoutNow };
+        let message =
+            PeerMessage { region: RegionId::FIRST, epoch: Epoch::default(), room: 0, message };
+        let packet = match is_request {
+            true => Packet::Request { id, body: Bytes::new() },
+            false => Packet::Raft(vec![message]),
+        };
+
+        let messages = self.stores.get(&from)?.links.seal(to, packet).ok()?;
+        self.sent.push(self.stores.get(&to).map(|store| store.claim.start()));
+        messages.into_iter().for_each(|message| self.post(to, message));
+        Some(id)
+    }
+
+    fn deliver(&mut self, to: StoreId, message: Vec<u8>) {
+        let Some(Store { claim, links }) = self.stores.get(&to) else { return };
+        let (from, id) = match links.open(message.into()) {
+            None => return,
+            Some(Arrival::Greeting(greeting)) => return self.carry_out(links.meet(&greeting)),
+            Some(Arrival::Packet(from, Packet::Request { id, .. })) => {
+                assert!(self.requests.insert(id), "request {id} is taken twice");
+                (from, id)
+            }
+            Some(Arrival::Packet(from, Packet::Raft(all))) => (from, all[0].message.term),
+            Some(other) => panic!("{other:?} was never sent"),
+        };
+        assert_eq!(self.sent[id as usize], Some(claim.start()), "packet {id} crosses a restart");
+        self.taken.push([from, to]);
+    }
+
+    /// Lets some ticks pass, in each of which one store sends a packet.
+    fn run(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            self.now += 1;
+            let all = Vec::from_iter(self.stores.values().map(|store| store.links.tick()));
+            all.into_iter().for_each(|actions| self.carry_out(actions));
+
+            let [from, to] = [(); 2].map(|()| STORES[self.random.usize(..3)]);
+            let is_request = self.random.bool();
+            self.send(from, to, is_request);
+
+            let mut due = Vec::from_iter(self.mail.extract_if(.., |(at, ..)| *at <= self.now));
+            self.random.shuffle(&mut due);
+            due.into_iter().for_each(|(_, to, message)| self.deliver(to, message));
+        }
+    }
+
+    fn contact(&self, of: StoreId, with: StoreId) -> Contact {
+        self.stores[&of].links.contacts().remove(&with).unwrap_or(Contact::Silent)
+    }
+
+    fn run_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
+        let deadline = self.now + 1000;
+        while !holds(self) {
+            assert!(self.now < deadline, "never: {what}");
+            self.run(1);
+        }
+    }
+
+    fn connect(&mut self) {
+        let is_linked = |world: &World, a, b| a == b || world.contact(a, b) == Contact::Full;
+        let all =
+            |world: &World| STORES.iter().all(|a| STORES.iter().all(|b| is_linked(world, *a, *b)));
+        self.run_until("all links are up", all);
+    }
+}
+
+fn for_each_seed(test: fn(u64)) {
+    for seed in 0..60 {
+        assert!(std::panic::catch_unwind(|| test(seed)).is_ok(), "seed {seed} fails");
+    }
+}
+
+#[test]
+fn across_restarts_no_request_is_taken_twice_and_no_store_is_accused() {
+    for_each_seed(|seed| {
+        let mut world = World::new(seed, [5, 15, 25][seed as usize % 3]);
+        for _ in 0..12 {
+            let (id, [down, up]) =
+                (STORES[world.random.usize(..3)], [(); 2].map(|()| world.random.u64(..100)));
+            let ended = world.stores.remove(&id).unwrap();
+            assert_eq!(ended.claim.forgotten(), None);
+            drop(ended);
+            world.run(down);
+            world.start(id, Lsn(0));
+            world.run(up);
+        }
+
+        world.run(200);
+        world.connect();
+        assert!(world.stores.values().all(|store| store.claim.forgotten().is_none()));
+        assert!(!world.requests.is_empty());
+    });
+}
+
+#[test]
+fn a_request_is_repeated_until_it_arrives() {
+    for_each_seed(|seed| {
+        let mut world = World::new(seed, 10);
+        world.connect();
+        let ids = [(); 50].map(|()| world.send(STORES[0], STORES[1], true).unwrap());
+        world.run_until("all arrive", |world| ids.iter().all(|id| world.requests.contains(id)));
+
+        world.faults = 0;
+        world.run(160);
+        world.stores.remove(&STORES[2]);
+        let repeated = (0..20).flat_map(|_| world.stores[&STORES[0]].links.tick().messages);
+        assert!(repeated.count() < ids.len(), "receipts end the repetitions");
+    });
+}
+
+#[test]
+fn a_store_that_has_lost_data_exchanges_nothing_and_stops() {
+    for_each_seed(|seed| {
+        let (mut world, victim) = (World::new(seed, 15), STORES[1]);
+        world.connect();
+        let is_emptied = seed % 2 == 0;
+        let other_disk = if is_emptied { SimDisk::new(!seed) } else { world.disk(victim).fork() };
+
+        // The others learn from Raft's messages how far its log reaches.
+        world.stores[&victim].claim.set_durable(Lsn(9));
+        world.faults = 0;
+        world.connect();
+        [STORES[0], STORES[2]]
+            .into_iter()
+            .for_each(|to| _ = world.send(victim, to, false).unwrap());
+        world.run(1);
+
+        world.stores.remove(&victim);
+        world.mail.retain(|(_, to, _)| *to == victim);
+        world.taken.clear();
+        world.faults = 15;
+        *world.disk(victim) = other_disk;
+        world.start(victim, Lsn(0));
+        world.run_until("it stops", |world| world.stores[&victim].claim.forgotten().is_some());
+        world.run(200);
+
+        let how = world.stores[&victim].claim.forgotten();
+        assert_eq!(matches!(how, Some(Forgotten::Wiped { .. })), is_emptied, "{how:?}");
+        assert!(!world.taken.is_empty() && !world.taken.iter().any(|ends| ends.contains(&victim)));
+        assert_eq!(world.contact(STORES[0], victim), Contact::Silent);
+    });
+}
+
+#[test]
+fn a_removed_store_is_ignored_and_told() {
+    for_each_seed(|seed| {
+        let (mut world, removed) = (World::new(seed, 15), STORES[2]);
+        world.connect();
+        let region = Arc::new(Region { next_store: 4, ..Region::first(&STORES[..2]) });
+        STORES[..2].iter().for_each(|id| world.stores[id].claim.set_region(&region));
+        world.taken.clear();
+
+        world.run_until("it is told", |world| world.stores[&removed].claim.forgotten().is_some());
+        assert_eq!(world.stores[&removed].claim.forgotten(), Some(Forgotten::HasLeft));
+        assert!(world.taken.iter().all(|[from, _]| *from != removed));
+    });
+}
+
+#[test]
+fn a_silent_store_is_reported_once_and_refuses_requests() {
+    let mut world = World::new(1, 0);
+    world.connect();
+    let links = &world.stores[&STORES[0]].links;
+    let lost = Vec::from_iter((0..3 * SILENCE_TICKS).flat_map(|_| links.tick().lost));
+    assert_eq!(lost.len(), 2);
+    assert_eq!(world.send(STORES[0], STORES[1], true), None);
+    world.connect();
+}

@@ -138,7 +138,7 @@ impl Connection {
     pub(crate) fn settle(&mut self, world: &mut ServerState) {
         let transaction = self.session.transaction.as_ref().map_or(0, Transaction::held_bytes);
         let held = self.held.iter().flatten().map(Bytes::len).sum::<usize>();
-        let watched = self.session.watched.iter().map(Watched::bytes);
+        let watched = self.session.watches.keys.iter().map(Watched::bytes);
         let input = self.input.bytes.capacity() + self.ahead_bytes;
         let buffers = input + self.output.len() + self.socket.held_bytes() + watched.sum::<usize>();
         let args = held + self.batch.held_bytes();
@@ -263,6 +263,7 @@ impl Connection {
             match self.decoder.next(&mut self.input.bytes, args) {
                 Ok(Decoded::Command) => return true,
                 Ok(Decoded::Oversized(why)) => {
+                    self.session.expect(args.first().and_then(|name| table::find(name)));
                     let failure = Failure::new(format!("ERR {why}"));
                     self.context(world).fail(&failure);
                 }
@@ -313,7 +314,7 @@ impl Connection {
             scripts: &mut world.scripts,
             steps: STEPS_MAX,
             compile_bytes: SCRIPT_BYTES_MAX,
-            watched: &mut self.session.watched,
+            watches: &mut self.session.watches,
             names: &mut self.session.names,
             cause,
         };

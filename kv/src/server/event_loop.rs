@@ -43,7 +43,7 @@ use crate::server::connection::Connection;
 use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
 use crate::server::failover::{Disconnect, is_administrative};
 use crate::server::socket::Socket;
-use crate::server::state::{ClientState, DENIED, ServerState};
+use crate::server::state::{ClientState, DENIED, REMOVED, ServerState};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
 pub(crate) const WAKER: Token = Token(usize::MAX - 1);
@@ -293,7 +293,7 @@ impl EventLoop {
             return self.reject_excess(socket, peer);
         }
         let (password, trusts) = (&self.world.options.password, self.world.options.trusts);
-        let is_denied = password.is_none() && !trusts(peer.ip(), socket.local_addr()?.ip());
+        let is_denied = password.is_none() && !trusts(peer, socket.local_addr()?);
         if is_denied {
             self.world.counters.rejected += 1;
             if self.world.options.tls.is_none() {
@@ -492,8 +492,15 @@ impl EventLoop {
         if connection.session.wants_backup.is_some() {
             self.world.backups.send(*connection, &self.world, &self.stop);
         } else {
-            connection.socket.finish();
+            self.finish(*connection);
         }
+    }
+
+    fn finish(&self, mut connection: Connection) {
+        if connection.session.last_command == "ctl" && self.world.backend.has_left() {
+            connection.say_last(&format!("-{REMOVED}\r\n"));
+        }
+        connection.socket.finish();
     }
 
     /// If clients use too much memory, closes the largest connections until it's fine again.
@@ -571,7 +578,7 @@ impl EventLoop {
             if let Err(e) = connection.flush(&mut self.world) {
                 log::debug!("client {}: {e}", connection.session.peer);
             }
-            connection.socket.finish();
+            self.finish(*connection);
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct ReplyContext<'a> {
     pub(crate) steps: usize,
     /// How many more bytes of scripts may be compiled, while other clients wait.
     pub(crate) compile_bytes: usize,
-    pub(crate) watched: &'a mut Vec<Watched>,
+    pub(crate) watches: &'a mut Watches,
     pub(crate) names: &'a mut Names,
     /// A sentence about why the request has failed.
     pub(crate) cause: Option<&'a str>,
@@ -36,8 +36,17 @@ pub(crate) struct Names {
     pub(crate) client: Bytes,
     pub(crate) library: Bytes,
     pub(crate) library_version: Bytes,
-    /// The last `SELECT` was refused. Some clients go on as if it had worked.
+    /// The last `SELECT` was refused. Some clients go on as if it had worked, so they get no keys.
     pub(crate) wants_other_database: bool,
+}
+
+/// The conditions of a client's next transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    pub(crate) keys: Vec<Watched>,
+    /// The `WATCH` commands that haven't answered `OK`. Clients ignore that reply, since Redis's never
+    /// fails, so the transaction must not run unguarded.
+    pub(crate) unconfirmed: u64,
 }
 
 /// A watched key as it was at the time of the `WATCH`.
@@ -159,7 +168,7 @@ fn script((sha, script): &(Sha, Script), reply: &Bytes, to: &mut ReplyContext<'_
 }
 
 fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut ReplyContext<'_>) {
-    let before = to.watched.len();
+    let before = to.watches.keys.len();
     let mut found = || {
         for key in keys {
             let (value, expires) = match (results.next(), results.next()) {
@@ -171,9 +180,9 @@ fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut R
                 Some(OpResult::Integer(token)) => Some(token),
                 _ => None,
             };
-            to.watched.push(Watched { key: key.clone(), value, expires, token });
+            to.watches.keys.push(Watched { key: key.clone(), value, expires, token });
         }
-        if to.watched.iter().map(Watched::bytes).sum::<usize>() > limits::WATCHED_BYTES_MAX {
+        if to.watches.keys.iter().map(Watched::bytes).sum::<usize>() > limits::WATCHED_BYTES_MAX {
             let max = limits::WATCHED_BYTES_MAX;
             return Err(format!("ERR watched keys and values have more than {max} bytes"));
         }
@@ -182,9 +191,12 @@ fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut R
     let found = found();
     let mut writer = to.output.writer(to.version);
     match found {
-        Ok(()) => writer.raw(b"+OK\r\n"),
+        Ok(()) => {
+            to.watches.unconfirmed -= 1;
+            writer.raw(b"+OK\r\n");
+        }
         Err(why) => {
-            to.watched.truncate(before);
+            to.watches.keys.truncate(before);
             writer.error(&why);
         }
     }

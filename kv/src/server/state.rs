@@ -8,19 +8,22 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kv_db::internal::resp::Version;
-use kv_db::internal::table::Spec;
+use kv_db::internal::table::{ClientCommand, Handler, Spec};
 
 use crate::server::backup::{Backups, Extent};
 use crate::server::connection::Connection;
 use crate::server::failover::Failover;
-use crate::server::replies::{Names, Watched};
+use crate::server::replies::{Names, Watches};
 use crate::server::scan::Cursors;
 use crate::server::script_cache::ScriptCache;
 use crate::server::{Backend, ClientLoad, RedisOptions};
 
-/// For remote clients, if there is no password.
-pub(crate) const DENIED: &[u8] = b"-DENIED this store has no password, so it serves only clients on its own machine. \
-    Start it with --password-file, or with --no-password if everyone on the network may read and write\r\n";
+/// For other accounts and machines, if there is no password.
+pub(crate) const DENIED: &[u8] = b"-DENIED this store has no password, so it serves only its own account and root. \
+    Start it with --password-file, or with --no-password if everyone who can reach it may read and write\r\n";
+
+/// The last line for `raftkv ctl remove`, which can't tell a store that has left from a crash.
+pub(crate) const REMOVED: &str = "ERR this store has been removed from the cluster";
 
 /// The part of a connection that commands can see.
 #[derive(Debug)]
@@ -41,7 +44,7 @@ pub(crate) struct ClientState {
     pub(crate) version: Version,
     pub(crate) names: Names,
     pub(crate) transaction: Option<Transaction>,
-    pub(crate) watched: Vec<Watched>,
+    pub(crate) watches: Watches,
     /// True if the client has authenticated, or if no password is required.
     pub(crate) is_authenticated: bool,
     /// True if the client needs a password but none is set. When using TLS, we can't say so before
@@ -97,7 +100,7 @@ impl ClientState {
             version: Version::V2,
             names: Names::default(),
             transaction: None,
-            watched: Vec::new(),
+            watches: Watches::default(),
             is_authenticated: false,
             is_denied: false,
             closing: false,
@@ -111,7 +114,15 @@ impl ClientState {
         self.names.client = Bytes::new();
         self.names.wants_other_database = false;
         self.transaction = None;
-        self.watched.clear();
+        self.watches = Watches::default();
+    }
+
+    /// Notes a command before anything can refuse it.
+    #[inline]
+    pub(crate) fn expect(&mut self, spec: Option<&Spec>) {
+        let is_watch =
+            spec.is_some_and(|it| matches!(it.run, Handler::Client(ClientCommand::Watch)));
+        self.watches.unconfirmed += u64::from(is_watch);
     }
 
     /// A command was invalid, so any open transaction can no longer be executed.

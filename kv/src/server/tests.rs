@@ -290,17 +290,6 @@ fn a_late_answer_does_not_reach_the_next_connection() {
     clients.iter_mut().for_each(|client| client.expect("$1\r\nv\r\n"));
 }
 
-#[test]
-fn only_clients_of_this_machine_need_no_password() {
-    let is_same = |client: &str, server: &str| {
-        is_same_machine(client.parse().unwrap(), server.parse().unwrap())
-    };
-    assert!(is_same("127.0.0.1", "127.0.0.1") && is_same("::1", "::1"));
-    assert!(is_same("::ffff:127.0.0.1", "::ffff:127.0.0.1"), "IPv4 at a socket for both");
-    assert!(is_same("10.0.0.1", "10.0.0.1") && is_same("::ffff:10.0.0.1", "10.0.0.1"));
-    assert!(!is_same("10.0.0.2", "10.0.0.1") && !is_same("2001:db8::2", "2001:db8::1"));
-}
-
 /// A backup takes over the connection, so it must be the last command.
 #[test]
 fn a_backup_is_sent_in_pieces_after_the_answers_before_it() {

@@ -106,6 +106,10 @@ impl Backend for StoreBackend {
         self.node.list_stores()
     }
 
+    fn has_left(&self) -> bool {
+        self.node.node().has_left()
+    }
+
     fn why_unfounded(&self) -> Option<String> {
         let reasons = Vec::from_iter(self.node.node().awaited_founders().into_values());
         (!reasons.is_empty()).then(|| reasons.join("; "))

@@ -125,6 +125,7 @@ def errors(r):
     raises(ResponseError, "invalid expire time in 'set' command", r.set, "k", "v", ex=0)
     raises(AuthenticationError, "without any password", r.auth, "secret")
     raises(ResponseError, "DB index is out of range", r.select, 1)
+    assert r.select(0)
     raises(ResponseError, "value has 5000000 bytes, the limit is 4194304", r.set, "k", b"x" * 5_000_000)
     assert r.delete("word") == 1, "the connection goes on after each of them"
 

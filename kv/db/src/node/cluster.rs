@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use raftstore::identity::ClusterId;
 use raftstore::internal::elect_first;
 use raftstore::node::{NodeError, NodeHandle};
-use raftstore::transport::Transport;
+use raftstore::transport::PacketTransport;
 use raftstore::transport::local::Network;
 use raftstore::{RegionId, StoreChange, StoreId};
 
@@ -50,7 +50,10 @@ pub trait LocalStore: Sized {
     /// Returns the default options of a store whose data is in `data`.
     fn options(store: StoreId, founders: Vec<StoreId>, data: PathBuf) -> Self::Options;
 
-    fn start(options: Self::Options, transport: Arc<dyn Transport>) -> Result<Self, ClusterError>;
+    fn start(
+        options: Self::Options,
+        transport: Arc<dyn PacketTransport>,
+    ) -> Result<Self, ClusterError>;
 
     fn node(&self) -> &NodeHandle<KvMachine>;
 
@@ -66,7 +69,10 @@ impl LocalStore for KvNode {
         NodeOptions::new(store, ClusterId(1), founders, data)
     }
 
-    fn start(options: NodeOptions, transport: Arc<dyn Transport>) -> Result<Self, ClusterError> {
+    fn start(
+        options: NodeOptions,
+        transport: Arc<dyn PacketTransport>,
+    ) -> Result<Self, ClusterError> {
         Ok(KvNode::start(options, transport)?)
     }
 

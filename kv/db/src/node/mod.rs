@@ -29,7 +29,7 @@ use raftstore::identity::{Claim, ClusterId};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, Ticker};
 use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
-use raftstore::transport::Transport;
+use raftstore::transport::PacketTransport;
 use raftstore::wal::{LogReader, WalOptions};
 use raftstore::{Machine, RecoveredRegion, RegionId, StoreId};
 
@@ -150,7 +150,7 @@ impl KvNode {
     /// Starts a store. `transport` connects it to the other stores.
     pub fn start(
         options: NodeOptions,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
     ) -> Result<KvNode, KvStartError> {
         KvNode::start_with(options, transport, |_| {})
     }
@@ -158,7 +158,7 @@ impl KvNode {
     /// Like [`KvNode::start`], but passes the state machine to `prepare` before any entry is applied.
     pub fn start_with(
         options: NodeOptions,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
         let disk = (options.open_disk)(&options.data)
@@ -169,7 +169,7 @@ impl KvNode {
     pub(crate) fn start_on(
         disk: Arc<dyn Disk>,
         mut options: NodeOptions,
-        transport: Arc<dyn Transport>,
+        transport: Arc<dyn PacketTransport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
         let (directory, mut machine) = open(disk, &options)?;

@@ -63,6 +63,10 @@ impl Disk for UnsyncedDisk {
         self.0.remove(name)
     }
 
+    fn restore(&self) -> io::Result<()> {
+        self.0.restore()
+    }
+
     fn sync_dir(&self) -> io::Result<()> {
         self.0.sync_dir()
     }

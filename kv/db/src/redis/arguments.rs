@@ -13,6 +13,9 @@ pub struct Failure(pub Cow<'static, str>);
 
 impl Failure {
     pub const SYNTAX: Failure = Failure(Cow::Borrowed("ERR syntax error"));
+    pub const OTHER_DATABASE: Failure = Failure(Cow::Borrowed(
+        "ERR SELECT was refused, since there is only database 0. Send SELECT 0 to use that one",
+    ));
     pub const NOT_AN_INTEGER: Failure =
         Failure(Cow::Borrowed("ERR value is not an integer or out of range"));
 

@@ -33,7 +33,7 @@ pub(crate) fn evaluate(
     };
     let run = || match mode {
         Mode::Compile => lua::compile(source).map(|()| Bytes::new()),
-        _ => lua::run(&invocation, &mut Commands(workspace)),
+        _ => lua::run(&invocation, &mut Commands { workspace, wants_other_database: false }),
     };
 
     // A script only changes its workspace, and that is rolled back.
@@ -47,7 +47,11 @@ pub fn compiles(source: &Bytes) -> bool {
     panic::catch_unwind(AssertUnwindSafe(|| lua::compile(source).is_ok())).unwrap_or(false)
 }
 
-struct Commands<'w, 'a, 'b>(&'w mut Workspace<'a, 'b>);
+struct Commands<'w, 'a, 'b> {
+    workspace: &'w mut Workspace<'a, 'b>,
+    /// The last `SELECT` was refused. With `redis.pcall`, the script goes on.
+    wants_other_database: bool,
+}
 
 impl lua::Store for Commands<'_, '_, '_> {
     fn call(&mut self, args: &[Bytes], is_read_only: bool) -> Bytes {
@@ -59,11 +63,11 @@ impl lua::Store for Commands<'_, '_, '_> {
     }
 
     fn must_stop(&mut self) -> Option<&'static str> {
-        self.0.must_stop()
+        self.workspace.must_stop()
     }
 
     fn on_memory_shortage(&mut self) {
-        self.0.ask_for_memory();
+        self.workspace.ask_for_memory();
     }
 }
 
@@ -75,12 +79,18 @@ impl Commands<'_, '_, '_> {
         output: &mut Output,
     ) -> Result<(), Failure> {
         let spec = look_up(args, is_read_only)?;
+        if spec.name == "select" {
+            self.wants_other_database = args[1] != "0";
+        } else if self.wants_other_database && spec.uses_keys() {
+            return Err(Failure::OTHER_DATABASE);
+        }
+
         let run = match spec.run {
             Handler::Keys(run) => run,
             Handler::Computed(command) => {
                 let mut reply = Output::default();
-                computed::run(command, args, self.0, &mut reply.writer(Version::V2))?;
-                self.0.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
+                computed::run(command, args, self.workspace, &mut reply.writer(Version::V2))?;
+                self.workspace.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
                 *output = reply;
                 return Ok(());
             }
@@ -90,12 +100,12 @@ impl Commands<'_, '_, '_> {
         let mut ops = Vec::new();
         let shape = run(&mut ops, args)?;
 
-        let mut budget = self.0.budget();
+        let mut budget = self.workspace.budget();
         let mut cancelled = Cancelled::default();
         let mut results = Vec::with_capacity(ops.len());
         for op in &ops {
-            results.push(self.0.execute(op, &mut budget, &mut cancelled));
-            self.0.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
+            results.push(self.workspace.execute(op, &mut budget, &mut cancelled));
+            self.workspace.must_stop().map_or(Ok(()), |why| Err(Failure::new(why)))?;
         }
         reply::write(&shape, results.into_iter(), &mut output.writer(Version::V2));
         Ok(())
@@ -111,7 +121,7 @@ impl Commands<'_, '_, '_> {
             ("select", [index]) if index == "0" => w.status("OK"),
             ("select", _) => return Err(Failure::new("ERR DB index is out of range")),
             ("time", _) => {
-                let micros = self.0.time_of_day;
+                let micros = self.workspace.time_of_day;
                 w.list(2);
                 w.string((micros / 1_000_000).to_string().as_bytes());
                 w.string((micros % 1_000_000).to_string().as_bytes());

@@ -72,7 +72,7 @@ pub enum Decoded {
     Incomplete,
     /// If there are no arguments, this was an empty line or array, and should be ignored.
     Command,
-    /// The command exceeded a limit, and was skipped.
+    /// The command exceeded a limit, and was skipped. Only its name is returned, if that has fit.
     Oversized(Oversized),
 }
 
@@ -150,11 +150,14 @@ pub struct Decoder {
     bytes: usize,
     /// Why the current command exceeds a limit, until all of it has been skipped.
     oversized: Option<Oversized>,
+    /// The name of that command.
+    skipped: Option<Bytes>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
-        Decoder { at: Awaited::Start, done: 0, args: Vec::new(), bytes: 0, oversized: None }
+        let (at, args) = (Awaited::Start, Vec::new());
+        Decoder { at, done: 0, args, bytes: 0, oversized: None, skipped: None }
     }
 }
 
@@ -176,7 +179,10 @@ impl Decoder {
                 Awaited::Start => self.array(input)?,
                 Awaited::Header { left: 0 } => {
                     let decoded = match self.oversized.take() {
-                        Some(why) => Decoded::Oversized(why),
+                        Some(why) => {
+                            args.extend(self.skipped.take());
+                            Decoded::Oversized(why)
+                        }
                         None => {
                             let command = input.split_to(self.done).freeze();
                             let args_at = self.args.drain(..);
@@ -210,9 +216,6 @@ impl Decoder {
         }
         self.done = end;
         self.at = Awaited::Header { left: count };
-        if count > limits::ARGS_MAX {
-            self.drop_command(Oversized::Arguments(count), input);
-        }
         Ok(true)
     }
 
@@ -236,6 +239,8 @@ impl Decoder {
         if self.oversized.is_some() {
             input.advance(self.done);
             self.done = 0;
+        } else if self.args.len() == 1 && left >= limits::ARGS_MAX {
+            self.drop_command(Oversized::Arguments(1 + left), input);
         } else if len > limits::VALUE_BYTES_MAX {
             self.drop_command(Oversized::Argument(len), input);
         } else if self.bytes > limits::REQUEST_BYTES_MAX {
@@ -277,6 +282,8 @@ impl Decoder {
     /// Skips a command that exceeds a limit, including what was already parsed.
     fn drop_command(&mut self, why: Oversized, input: &mut BytesMut) {
         self.oversized = Some(why);
+        let name = self.args.first().filter(|(start, end)| end - start <= HEADER_BYTES_MAX);
+        self.skipped = name.map(|&(start, end)| Bytes::copy_from_slice(&input[start..end]));
         self.args.clear();
         input.advance(self.done);
         self.done = 0;

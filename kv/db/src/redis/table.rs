@@ -120,6 +120,19 @@ impl Spec {
         }
     }
 
+    /// Returns whether it reads or writes keys, even if it names none.
+    #[must_use]
+    pub fn uses_keys(&self) -> bool {
+        use ClientCommand::{Call, Keys, Once, Scan, Watch};
+        match self.run {
+            Handler::Keys(_) | Handler::Computed(_) => true,
+            Handler::Client(command) => {
+                self.effect == Effect::Script
+                    || matches!(command, Call | Keys | Once | Scan | Watch)
+            }
+        }
+    }
+
     /// Returns the keys among the arguments, or `None` if they aren't all there.
     #[must_use]
     pub fn keys_in<'a>(&self, args: &'a [Bytes]) -> Option<Vec<&'a Bytes>> {

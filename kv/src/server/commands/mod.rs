@@ -18,6 +18,7 @@ use kv_db::internal::table::{ClientCommand, Handler, InTransaction, Spec};
 
 use crate::limits;
 use crate::server::pipeline::Pipeline;
+use crate::server::replies::Watches;
 use crate::server::state::{ClientState, DENIED, ServerState, Transaction};
 
 pub(crate) struct Context<'a> {
@@ -35,7 +36,10 @@ impl Context<'_> {
             self.session.closing = true;
             return self.answer(|w| w.raw(DENIED));
         }
+        self.session.expect(spec);
         if let Err(failure) = self.execute_or_queue(spec, args) {
+            // The client won't read this error, so it would take each later reply for the next one.
+            self.session.closing |= asks_for_silence(args);
             self.fail(&failure);
         }
     }
@@ -49,7 +53,7 @@ impl Context<'_> {
         let spec = spec.ok_or_else(|| Failure::unknown_command(args))?;
         if spec.name == "exec" && args.len() > 1 {
             self.session.transaction = None;
-            self.session.watched.clear();
+            self.session.watches = Watches::default();
             return Err(Failure::new(
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
@@ -90,11 +94,8 @@ impl Context<'_> {
 
     #[inline]
     fn handle(&mut self, spec: &Spec, args: &[Bytes]) -> Result<(), Failure> {
-        if self.session.names.wants_other_database && spec.name == "flushdb" {
-            return Err(Failure::new(
-                "ERR FLUSHDB would empty database 0, because this connection's SELECT was refused: \
-                 there is no other database. Send SELECT 0 first if you mean that one",
-            ));
+        if self.session.names.wants_other_database && spec.uses_keys() {
+            return Err(Failure::OTHER_DATABASE);
         }
 
         match spec.run {
@@ -116,6 +117,11 @@ impl Context<'_> {
     pub(crate) fn ok(&mut self) {
         self.answer(|w| w.raw(b"+OK\r\n"));
     }
+}
+
+/// Matches `CLIENT REPLY SKIP` and `CLIENT REPLY OFF`.
+fn asks_for_silence(args: &[Bytes]) -> bool {
+    matches!(args, [name, sub, mode] if is(name, "CLIENT") && is(sub, "REPLY") && (is(mode, "SKIP") || is(mode, "OFF")))
 }
 
 fn handler(command: ClientCommand) -> fn(&mut Context<'_>, &[Bytes]) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use crate::command::{Op, Request, Session};
 use crate::limits;
 use crate::server::commands::{Context, Failure, integer, key};
 use crate::server::pipeline::REPLIES_TOO_LARGE;
-use crate::server::replies::Reply;
+use crate::server::replies::{Reply, Watches};
 use crate::server::state::Transaction;
 
 pub(super) fn multi(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
@@ -25,7 +25,7 @@ pub(super) fn multi(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
 pub(super) fn discard(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     let none = || Failure::new("ERR DISCARD without MULTI");
     ctx.session.transaction.take().ok_or_else(none)?;
-    ctx.session.watched.clear();
+    ctx.session.watches = Watches::default();
     ctx.ok();
     Ok(())
 }
@@ -33,11 +33,19 @@ pub(super) fn discard(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure>
 pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     let none = || Failure::new("ERR EXEC without MULTI");
     let transaction = ctx.session.transaction.take().ok_or_else(none)?;
-    let watched = std::mem::take(&mut ctx.session.watched);
+    let watches = std::mem::take(&mut ctx.session.watches);
     if transaction.is_broken {
         return Err(Failure::new("EXECABORT Transaction discarded because of previous errors."));
     }
-    let begin = ctx.batch.begin_transaction(watched);
+    if watches.unconfirmed > 0 {
+        #[allow(
+            clippy::redundant_closure_for_method_calls,
+            reason = "the method fits one lifetime only"
+        )]
+        ctx.answer(|w| w.no_list());
+        return Ok(());
+    }
+    let begin = ctx.batch.begin_transaction(watches.keys);
     let names = ctx.session.names.clone();
     let fits = transaction.queued.iter().all(|(spec, args)| {
         ctx.carry_out(spec, args);
@@ -72,13 +80,14 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
         return Err(Failure::new("ERR WATCH inside MULTI is not allowed"));
     }
     let mut keys = args[1..].iter().map(key).collect::<Result<BTreeSet<_>, _>>()?;
-    ctx.session.watched.iter().for_each(|watched| _ = keys.remove(&watched.key));
+    ctx.session.watches.keys.iter().for_each(|watched| _ = keys.remove(&watched.key));
     if keys.is_empty() {
+        ctx.session.watches.unconfirmed -= 1;
         ctx.ok();
         return Ok(());
     }
 
-    if ctx.session.watched.len() + keys.len() > limits::WATCHED_MAX {
+    if ctx.session.watches.keys.len() + keys.len() > limits::WATCHED_MAX {
         return Err(Failure::new(format!(
             "ERR more than {} keys are watched",
             limits::WATCHED_MAX
@@ -102,7 +111,7 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
 }
 
 pub(super) fn unwatch(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
-    ctx.session.watched.clear();
+    ctx.session.watches = Watches::default();
     ctx.ok();
     Ok(())
 }

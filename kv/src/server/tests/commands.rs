@@ -8,6 +8,7 @@ use raftstore::{Epoch, Refusal, Region, RegionId, StoreId, Unknown};
 
 use crate::answer::{self, Error};
 use crate::command::{Op, OpResult, Request, Response, Session};
+use crate::limits;
 use crate::server::tests::memory::{Client, Running};
 
 const NO_PASSWORDS: &str = "-ERR~AUTH~<password>~called~without~any~password~configured~for~the~\
@@ -398,32 +399,110 @@ fn a_request_has_a_limited_number_of_checks() {
     assert!(server.memory.requests().iter().all(|(ops, _)| *ops <= 32 * 5));
 }
 
+const OTHER_DATABASE: &str =
+    "-ERR~SELECT~was~refused,~since~there~is~only~database~0.~Send~SELECT~0~to~use~that~one";
+
 #[test]
-fn emptying_another_database_leaves_database_0_alone() {
+fn a_client_of_another_database_leaves_database_0_alone() {
     let no_database = "-ERR~DB~index~is~out~of~range";
-    let refused = "-ERR~FLUSHDB~would~empty~database~0,~because~this~connection's~SELECT~was~refused:~\
-                   there~is~no~other~database.~Send~SELECT~0~first~if~you~mean~that~one";
     for way_back in [("SELECT 0", "+OK"), ("RESET", "+RESET")] {
         check(&[
             ("SET k v", "+OK"),
             ("MULTI", "+OK"),
+            ("GET k", "+QUEUED"),
             ("SELECT 1", "+QUEUED"),
-            ("FLUSHDB", "+QUEUED"),
-            ("EXEC", &format!("*2 {no_database} {refused}")),
+            ("DEL k", "+QUEUED"),
+            ("EXEC", &format!("*3 $1 v {no_database} {OTHER_DATABASE}")),
             ("READWRITE", "+OK"),
-            ("flushdb async", refused),
-            ("WATCH other", "+OK"),
-            ("SET other v", "+OK"),
+            ("flushdb async", OTHER_DATABASE),
+            ("WATCH k", OTHER_DATABASE),
             ("MULTI", "+OK"),
             ("SELECT 0", "+QUEUED"),
             ("EXEC", "*-1"),
-            ("ONCE 1 1 FLUSHDB", refused),
-            ("GET k", "$1 v"),
+            ("GET k", OTHER_DATABASE),
             way_back,
-            ("FLUSHDB", "+OK"),
-            ("GET k", "$-1"),
+            ("GET k", "$1 v"),
         ]);
     }
+}
+
+#[test]
+fn after_a_refused_select_only_commands_without_data_work() {
+    let without_data = "auth backup client command config ctl discard echo exec hello info multi ping quit \
+        readonly readwrite reset role script select sentinel session time unwatch";
+    let server = Running::start();
+    let mut client = server.client();
+    client.ask("SELECT 1", "-ERR~DB~index~is~out~of~range");
+    for spec in COMMANDS {
+        assert_eq!(
+            spec.uses_keys(),
+            !without_data.split(' ').any(|name| name == spec.name),
+            "{}",
+            spec.name
+        );
+        if spec.uses_keys() {
+            let arguments = " 1".repeat(spec.arity.unsigned_abs() as usize - 1);
+            client.ask(&format!("{}{arguments}", spec.name), OTHER_DATABASE);
+        }
+    }
+    client.ask("PING", "+PONG");
+    assert_eq!(server.memory.requests(), []);
+}
+
+#[test]
+fn a_transaction_does_not_run_after_any_failed_watch() {
+    let server = Running::start();
+    let mut client = server.client();
+    let large = vec![b'k'; limits::VALUE_BYTES_MAX + 1];
+    let many = |count| [vec![&b"WATCH"[..]], vec![b"k"; count]].concat();
+    let failures: [(&[&[u8]], _); 5] = [
+        (&[b"WATCH", b"k"], Some(Refusal::Busy.into())),
+        (&[b"WATCH"], None),
+        (&[b"WATCH", &large[..=limits::KEY_BYTES_MAX]], None),
+        (&[b"WATCH", &large], None),
+        (&many(limits::ARGS_MAX), None),
+    ];
+    let exec = |client: &mut Client, reply| {
+        client.ask("MULTI", "+OK");
+        client.ask("SET k v", "+QUEUED");
+        client.ask("EXEC", reply);
+    };
+
+    for (watch, failure) in failures {
+        for forgets in [&[][..], &["UNWATCH"], &["RESET"], &["MULTI", "DISCARD"]] {
+            server.memory.fail(failure.clone());
+            client.command(watch);
+            assert!(client.line().starts_with('-'));
+            server.memory.fail(None);
+            client.ask("WATCH other other", "+OK");
+            client.ask("WATCH other", "+OK");
+
+            for command in forgets {
+                client.command(&[command.as_bytes()]);
+                assert!(client.line().starts_with('+'));
+            }
+            if forgets.is_empty() {
+                exec(&mut client, "*-1");
+            }
+            exec(&mut client, "*1 +OK");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_expects_no_replies_is_disconnected() {
+    let server = Running::start();
+    for mode in ["skip", "OFF"] {
+        let mut client = server.client();
+        client.send(format!("CLIENT REPLY ON\r\nCLIENT REPLY {mode}\r\nSET k v\r\n"));
+        assert!(
+            [client.line(), client.line()]
+                .iter()
+                .all(|line| line.contains("every command gets a reply"))
+        );
+        client.expect_end();
+    }
+    assert_eq!(server.memory.requests(), []);
 }
 
 #[test]

@@ -218,3 +218,15 @@ fn a_script_that_fails_or_exceeds_a_limit_writes_nothing() {
         client.ask("DBSIZE", ":5");
     });
 }
+
+#[test]
+fn a_script_that_ignores_a_refused_select_gets_no_keys() {
+    with_client(|client| {
+        let select = |index| format!("redis.pcall('select', {index}) ");
+        must_fail(client, &(select(1) + "redis.call('set', 'k', 'v')"), "SELECT was refused");
+        client.ask(
+            &format!("EVAL \"{}{}return redis.call('exists', 'k')\" 0", select(1), select(0)),
+            ":0",
+        );
+    });
+}

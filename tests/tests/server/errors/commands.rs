@@ -33,8 +33,6 @@ const LINES: &[(&str, &str)] = &[
     ("SETEX k 0 v", "ERR invalid expire time in 'setex' command"),
     ("EXPIRE k 1 NO", "ERR Unsupported option NO"),
     ("EXPIRE k 1 GT LT", "ERR GT and LT options at the same time are not compatible"),
-    ("SELECT 1", "ERR DB index is out of range"),
-    ("FLUSHDB", "ERR FLUSHDB would empty database 0"),
     ("SCAN x", "ERR invalid cursor"),
     ("SCAN 12345", "ERR cursor is too old or from another store"),
     (
@@ -125,6 +123,13 @@ pub(crate) fn wrong_commands(told: &SeenErrors) {
     for (line, begin) in LINES {
         told.note(line, client.ask(line), begin);
     }
+    told.note("SELECT 1", client.ask("SELECT 1"), "ERR DB index is out of range");
+    told.note(
+        "GET",
+        client.ask("GET word"),
+        "ERR SELECT was refused, since there is only database 0",
+    );
+    assert_eq!(client.ask("SELECT 0").text(), "OK");
     let name = format!("CLIENT SETNAME {}", "n".repeat(NAME_BYTES_MAX + 1));
     told.note(&name, client.ask(&name), "ERR Client names cannot have more than 256 bytes");
     let script = client.call(&[&b"EVAL"[..], &large, b"0"]).unwrap();

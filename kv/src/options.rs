@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+pub(crate) use raftstore::transport::address::{host_of, is_address, is_unspecified};
+
 use crate::text;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
@@ -45,31 +47,9 @@ pub(crate) fn comes_with_volume(name: &str) -> bool {
         || [".Trash", ".trash", ".nfs", "._"].iter().any(|start| name.starts_with(start))
 }
 
-/// Matches addresses such as 0.0.0.0.
-pub(crate) fn is_unspecified(address: &str) -> bool {
-    host_of(address).parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified())
-}
-
 /// Returns whether the host is a name, rather than an IP address.
 pub(crate) fn has_host_name(address: &str) -> bool {
     host_of(address).parse::<IpAddr>().is_err()
-}
-
-/// Returns the host, without the brackets of an IPv6 address.
-pub(crate) fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
-}
-
-/// Matches HOST:PORT, without looking up the host.
-pub(crate) fn is_address(text: &str) -> bool {
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    let is_bare = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
-    // A list of addresses would be read incorrectly otherwise.
-    let is_clean = !host.contains(|c: char| c.is_whitespace() || matches!(c, ',' | '='))
-        && !host.contains(text::is_control);
-    let is_host = (1..=255).contains(&host.len()) && is_bare && is_clean;
-    is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 pub(crate) fn address(text: &str) -> Result<String, String> {

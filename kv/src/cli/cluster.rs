@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use raftstore::StoreId;
 use raftstore::identity::{ClusterId, Phase, StoreFile};
-use raftstore::transport::Transport;
+use raftstore::transport::PacketTransport;
 use raftstore::transport::local::Network;
 use raftstore::transport::mixed::MixedTransport;
 use raftstore::transport::tcp::{TcpConfig, TcpTransport};
@@ -51,6 +51,9 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let stores: Vec<_> =
         asked.or_else(|| known.as_ref().map(StoreFile::founders)).unwrap_or_else(default);
     let mut server = serve.options(stores.len())?;
+    // This command has no --no-tls. If all accounts may use the data, they may also run stores.
+    let no_tls = serve.no_password;
+    serve.check_accounts(no_tls)?;
     // The standard library doesn't have random numbers, but `RandomState` is seeded with some.
     let new = || ClusterId(RandomState::new().hash_one(0));
     let has_grown = known.iter().flat_map(|it| it.addresses.keys()).any(|id| !stores.contains(id));
@@ -96,7 +99,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         options.open_disk = directory_opener(wal.unwrap_or_default());
         options.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
-        let transport = doors.transport(store, network.transport(store))?;
+        let transport = doors.transport(store, network.transport(store), no_tls)?;
         starts.push((store, move || RunningStore::start(options, transport, listener)));
     }
     if let Some(error) = given_up.filter(|_| starts.is_empty()) {
@@ -197,12 +200,14 @@ impl Doors {
     fn transport(
         &mut self,
         store: StoreId,
-        near: Arc<dyn Transport>,
-    ) -> Result<Arc<dyn Transport>, RunError> {
+        near: Arc<dyn PacketTransport>,
+        no_tls: bool,
+    ) -> Result<Arc<dyn PacketTransport>, RunError> {
         let Some(door) = self.listeners.remove(&store) else { return Ok(near) };
         let own = self.addresses.get(&store).map(|address| (store, address.clone()));
         let mut config = TcpConfig::new(store, own.into_iter().collect());
         config.tls.clone_from(&self.tls);
+        config.no_tls = no_tls;
         let far = TcpTransport::new(config, door)?;
         Ok(Arc::new(MixedTransport::new(near, far, self.addresses.clone())))
     }

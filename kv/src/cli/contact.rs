@@ -64,10 +64,10 @@ impl ClusterContact<'_> {
         Ok(answer)
     }
 
-    /// Sends a command whose failure doesn't matter, and doesn't wait long for the reply.
-    pub(super) fn ask_briefly(&self, words: &[&str]) -> Option<Vec<u8>> {
+    /// Sends a command once, and doesn't wait long for the reply. Returns the error, if any.
+    pub(super) fn ask_briefly(&self, words: &[&str]) -> Option<AskError> {
         let (at, _) = self.answered?;
-        self.dialer(&Interrupt::default()).ask_each(&[at], |mut it| it.ask(words)).ok()
+        self.dialer(&Interrupt::default()).ask_each(&[at], |mut it| it.ask(words)).err()
     }
 
     fn dialer<'a>(&'a self, interrupt: &'a Interrupt) -> Dialer<'a> {

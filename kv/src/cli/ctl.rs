@@ -7,7 +7,7 @@ use super::output::{remark, say};
 use super::{repair, shortage};
 use crate::client::connection::{AdminConnection, AskError, Credentials};
 use crate::options::{self, ConnectArgs};
-use crate::server::CTL_HELP;
+use crate::server::{CTL_HELP, REMOVED};
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 #[command(after_help = after_help())]
@@ -21,9 +21,12 @@ pub struct CtlArgs {
     pub address: String,
     #[command(flatten)]
     pub connect: ConnectArgs,
-    /// For `remove`: wait until the store has been removed
+    /// For `remove`: wait until the store has been removed, which is the default
     #[arg(long)]
     pub wait: bool,
+    /// For `remove`: only record the change. Keep the store until `ctl stores` no longer lists it
+    #[arg(long, conflicts_with = "wait")]
+    pub no_wait: bool,
 }
 
 fn after_help() -> String {
@@ -40,7 +43,7 @@ fn after_help() -> String {
 /// How often to check whether a store has been removed.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
 
-/// If a removal takes longer than this, `--wait` prints the reason.
+/// If a removal takes longer than this, we print the reason.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// A store that runs answers a transfer sooner than this.
@@ -72,26 +75,16 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     let own = connection.ask(&["INFO", "raft"])?;
     let reply = connection.ask(&words)?;
     if let ["CTL", command, store] = words[..]
-        && args.wait
+        && !args.no_wait
         && command.eq_ignore_ascii_case("remove")
     {
-        let (line, own_line) = (format!("id={store} "), format!("store:{store}"));
-        let is_own = text(&own).lines().any(|line| line.trim_end() == own_line);
-        let began = Instant::now();
-        let mut explained = BTreeSet::new();
-        loop {
-            match connection.ask(&["CTL", "STORES"]) {
-                Ok(stores) if !text(&stores).lines().any(|other| other.starts_with(&line)) => break,
-                // It was this very store that we removed, and it has stopped.
-                Err(AskError::Lost { .. }) if is_own => break,
-                Err(error) if !error.is_passing() => return Err(error),
-                Ok(stores) if began.elapsed() > EXPLAIN_AFTER => {
-                    explain(&stores, &[RESPONSE, CATCH_UP, REGIONS], &mut explained);
-                }
-                _ => {}
-            }
-            std::thread::sleep(LOOK_PERIOD);
-        }
+        let is_own = text(&own).lines().any(|line| line.trim_end() == format!("store:{store}"));
+        await_removal(&mut connection, store, is_own).inspect_err(|_| {
+            remark(&format!(
+                "the removal of store {store} is recorded, but may be incomplete. Keep its data, and repeat this \
+                 command through another store"
+            ));
+        })?;
     } else if ["remove", "set", "split"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
         && let Ok(stores) = stores_after(&mut connection, &words)
     {
@@ -123,6 +116,29 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         point_out_missing_copies(&connection.ask(&["CTL", "REGIONS"]).unwrap_or_default());
     }
     Ok(())
+}
+
+/// Waits until a store is no longer listed or, if it is the one that we ask, says that it has left.
+fn await_removal(
+    connection: &mut AdminConnection,
+    store: &str,
+    is_own: bool,
+) -> Result<(), AskError> {
+    let (line, began) = (format!("id={store} "), Instant::now());
+    let is_listed = |stores: &[u8]| text(stores).lines().any(|other| other.starts_with(&line));
+    let mut explained = BTreeSet::new();
+    loop {
+        match connection.ask(&["CTL", "STORES"]) {
+            Ok(stores) if !is_listed(&stores) => return Ok(()),
+            Err(AskError::Refused { text, .. }) if is_own && text == REMOVED => return Ok(()),
+            Err(error) if !error.is_passing() => return Err(error),
+            Ok(stores) if began.elapsed() > EXPLAIN_AFTER => {
+                explain(&stores, &[RESPONSE, CATCH_UP, REGIONS], &mut explained);
+            }
+            _ => {}
+        }
+        std::thread::sleep(LOOK_PERIOD);
+    }
 }
 
 /// Ends within ten seconds, even if the store that it asks is frozen.

@@ -60,10 +60,26 @@ pub(crate) enum RunError {
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error(
-        "there is no data in {} yet. To create a cluster, use all of --id, --peers and --listen. To join an existing \
-         one, use --join HOST:PORT", .0.display()
+        "there is no data in {} yet. If this store has run before, mount its volume. To create a cluster, use all of \
+         --id, --peers and --listen. To join an existing one, use --join HOST:PORT", .0.display()
     )]
     NewStore(PathBuf),
+    #[error(
+        "there is no data in {data}, and --peers lists no other store that could notice a loss. If this store has run \
+         before, mount its volume. To create a new, empty cluster, run this once, and start the store again: \
+         raftkv init {data} {options}"
+    )]
+    LoneFounder { data: String, options: String },
+    #[error(
+        "{0} is not a loopback address, so anyone on the network could read and change all data. Add --tls DIR, with \
+         certificates from `raftkv cert DIR`. If you trust the network, add --no-tls instead, or set RAFTKV_NO_TLS=true"
+    )]
+    PlainText(String),
+    #[error(
+        "{0}. Allow that, e.g. in the service's RestrictAddressFamilies. Or choose both --password-file or \
+         --no-password, and --tls or --no-tls"
+    )]
+    Accounts(io::Error),
     #[error(
         "the addresses of the store in {} are not known yet. Use --id, --peers and --listen", .0.display()
     )]
@@ -197,6 +213,9 @@ impl RunError {
             | RunError::Tls(_)
             | RunError::NoCertificate(_)
             | RunError::NewStore(_)
+            | RunError::LoneFounder { .. }
+            | RunError::PlainText(_)
+            | RunError::Accounts(_)
             | RunError::NoAddress(_)
             | RunError::Saved(_) => true,
             RunError::ClusterPort(error) => error.is_permanent(),

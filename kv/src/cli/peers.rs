@@ -5,8 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use raftstore::StoreId;
+use raftstore::transport::address::{self, AddressError};
 
-use crate::options::{is_address, is_unspecified};
 use crate::text::one_line;
 
 /// The addresses of all stores of a cluster.
@@ -35,29 +35,28 @@ impl FromStr for Peers {
     type Err = PeersError;
 
     fn from_str(list: &str) -> Result<Peers, PeersError> {
-        let mut peers = BTreeMap::new();
-        for item in list.split([',', '\n']).filter(|item| !item.trim().is_empty()) {
+        let parse = |item: &str| {
             let (id, address) =
                 item.trim().split_once('=').ok_or_else(|| PeersError::Form(item.into()))?;
-            let id = match id.trim().parse() {
-                Ok(id) if id > 0 => StoreId(id),
-                _ => return Err(PeersError::Id(id.into())),
-            };
-            let address = address.trim();
-            if !is_address(address) {
-                return Err(PeersError::Form(item.into()));
+            match id.trim().parse() {
+                Ok(id) if id > 0 => Ok((StoreId(id), address.trim().to_owned())),
+                _ => Err(PeersError::Id(id.into())),
             }
-            if is_unspecified(address) {
-                return Err(PeersError::Unspecified(address.into()));
+        };
+        let items = list.split([',', '\n']).filter(|item| !item.trim().is_empty());
+        let items: Vec<_> = items.map(parse).collect::<Result<_, _>>()?;
+
+        match address::collect(items.clone(), /* is_tcp */ true) {
+            Ok(peers) if peers.is_empty() => Err(PeersError::Form(list.into())),
+            Ok(peers) => Ok(Peers(peers)),
+            Err(AddressError::Form(wrong)) => {
+                let item = items.iter().find(|(_, address)| *address == wrong);
+                Err(PeersError::Form(item.map_or(wrong.clone(), |(id, _)| format!("{id}={wrong}"))))
             }
-            if peers.values().any(|known| known == address) {
-                return Err(PeersError::TwiceAddress(address.into()));
-            }
-            if peers.insert(id, address.to_owned()).is_some() {
-                return Err(PeersError::TwiceStore(id));
-            }
+            Err(AddressError::Unspecified(address)) => Err(PeersError::Unspecified(address)),
+            Err(AddressError::TwiceAddress(address)) => Err(PeersError::TwiceAddress(address)),
+            Err(AddressError::TwiceStore(store)) => Err(PeersError::TwiceStore(store)),
         }
-        if peers.is_empty() { Err(PeersError::Form(list.into())) } else { Ok(Peers(peers)) }
     }
 }
 

@@ -44,7 +44,7 @@ use super::directory::{DirectoryError, check_new};
 use super::output::{remark, say};
 use super::peers::Peers;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
-use super::saved::{Changes, SavedSettings};
+use super::saved::SavedSettings;
 use super::{packed, wal};
 use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
@@ -146,14 +146,14 @@ impl RestoreError {
 }
 
 /// The directory of a stopped store, which we have locked so that it can't be started.
-struct Stopped<'a> {
+pub(super) struct Stopped<'a> {
     path: &'a Path,
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     _lock: Box<dyn Lock>,
 }
 
 impl<'a> Stopped<'a> {
-    fn open(path: &'a Path) -> Result<Stopped<'a>, KvStartError> {
+    pub(super) fn open(path: &'a Path) -> Result<Stopped<'a>, KvStartError> {
         let disk = DirDisk::open_with(path, WriteRoute::default())
             .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
         let lock = disk.lock(&format!("process {}", std::process::id())).map_err(|e| {
@@ -176,7 +176,7 @@ impl<'a> Stopped<'a> {
         }
     }
 
-    fn identity(&self, source: impl Into<IdentityError>) -> KvStartError {
+    pub(super) fn identity(&self, source: impl Into<IdentityError>) -> KvStartError {
         KvStartError::Identity { path: self.path.to_owned(), source: source.into() }
     }
 
@@ -253,16 +253,16 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
          Start it with: {}\n",
         start_command(&data, &record)
     ));
-    if let Some(warning) = missing_protection(&note, &invocation.changes) {
-        remark(&warning);
+    if let Some(advice) = missing_options(&note) {
+        remark(&advice);
     }
     Ok(())
 }
 
-/// Returns a warning unless the options say, one way or the other, how to protect the new store.
-fn missing_protection(note: &SavedSettings, changes: &Changes) -> Option<String> {
+/// Returns a reminder unless the options say, one way or the other, who may reach the new store.
+fn missing_options(note: &SavedSettings) -> Option<String> {
     let has_password = note.get("password-file").or(note.get("no-password")).is_some();
-    let has_tls = note.get("tls").is_some() || changes.unsets("tls");
+    let has_tls = note.get("tls").or(note.get("no-tls")).is_some();
     let (what, options) = match (has_password, has_tls) {
         (true, true) => return None,
         (true, false) => ("TLS", "--tls DIR"),
@@ -270,8 +270,8 @@ fn missing_protection(note: &SavedSettings, changes: &Changes) -> Option<String>
         (false, false) => ("a password or TLS", "--password-file FILE and --tls DIR"),
     };
     Some(format!(
-        "raftkv: warning: a backup contains no settings, so this store will run without {what}. To \
-         protect it, add {options} to its first start"
+        "raftkv: a backup contains no settings, so this store will run without {what}. To serve other \
+         machines, add {options} to its first start"
     ))
 }
 
@@ -367,15 +367,14 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     say(&format!(
         "Done.\n\
          Start the store: {}\n\
-         Add two more stores: raftkv server --join HOST:PORT --data DIR\n\
-         Then let them vote: raftkv ctl set replicas 3\n",
+         Add two more stores: raftkv server --join HOST:PORT --data DIR\n",
         start_command(&path.display(), &new),
     ));
     Ok(())
 }
 
 /// Returns the command for the first start, with all options that aren't saved in the directory.
-fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> String {
+pub(super) fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> String {
     let peers = if record.addresses.is_empty() { " --id N --peers N=HOST:PORT" } else { "" };
     let is_complete = SavedSettings::parse(&record.note).get("listen").is_some();
     let listen = if is_complete { "" } else { " --listen HOST:PORT" };

@@ -52,6 +52,7 @@ fn carry_out(invocation: Invocation) -> ExitCode {
     let outcome = match invocation.command.clone() {
         CliCommand::Cluster(args) => super::cluster::run(&args.data, invocation),
         CliCommand::Server(args) => super::server::run(&args.data, invocation),
+        CliCommand::Init(args) => super::init::run(&args, &invocation),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
         CliCommand::Bench(options) => run_bench(&options, &invocation).map_err(RunError::Bench),

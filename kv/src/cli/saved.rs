@@ -17,7 +17,7 @@ use super::variables::flag;
 use crate::text::one_line;
 
 /// All options of `server` and `cluster`, except those that say which store this is.
-pub(super) const REMEMBERED: [&str; 17] = [
+pub(super) const REMEMBERED: [&str; 18] = [
     "listen",
     "listen-peers",
     "advertise",
@@ -30,6 +30,7 @@ pub(super) const REMEMBERED: [&str; 17] = [
     "password-file",
     "no-password",
     "tls",
+    "no-tls",
     "reads",
     "election-timeout",
     "metrics",
@@ -58,8 +59,7 @@ impl Changes {
         let given = REMEMBERED.into_iter().filter_map(|name| Some((name, value(name)?))).collect();
 
         let unset = matches.try_get_many::<String>("unset").ok().flatten();
-        let no_tls = value("no-tls").map(|_| "tls".to_owned());
-        Changes { given, unset: unset.into_iter().flatten().cloned().chain(no_tls).collect() }
+        Changes { given, unset: unset.into_iter().flatten().cloned().collect() }
     }
 
     pub(super) fn unsets(&self, name: &str) -> bool {
@@ -73,8 +73,10 @@ impl Changes {
 
         let mut given = values(command);
         given.retain(|name, value| default.get(name) != Some(value));
-        let no_tls = matches!(command, CliCommand::Server(args) if args.no_tls);
-        Changes { given, unset: no_tls.then(|| "tls".to_owned()).into_iter().collect() }
+        if matches!(command, CliCommand::Server(args) if args.no_tls) {
+            given.insert("no-tls", "true".into());
+        }
+        Changes { given, unset: Vec::new() }
     }
 }
 
@@ -135,9 +137,11 @@ impl SavedSettings {
 
     pub(super) fn apply(&mut self, Changes { given, unset }: &Changes) {
         self.0.retain(|name, _| !unset.contains(name));
-        for (name, other) in [("password-file", "no-password"), ("no-password", "password-file")] {
-            if given.contains_key(name) {
-                self.0.remove(other);
+        for (with, without) in [("password-file", "no-password"), ("tls", "no-tls")] {
+            if given.contains_key(without) {
+                self.0.remove(with);
+            } else if given.contains_key(with) || self.0.contains_key(with) {
+                self.0.remove(without);
             }
         }
 
@@ -184,9 +188,10 @@ impl SavedSettings {
             log::info!("options from the last start, which --unset removes: {kept}");
         }
         let command = match (now.command, whole.command.clone()) {
-            (CliCommand::Server(args), CliCommand::Server(ServerArgs { advertise, serve, .. })) => {
-                CliCommand::Server(ServerArgs { advertise, serve, ..args })
-            }
+            (
+                CliCommand::Server(args),
+                CliCommand::Server(ServerArgs { advertise, no_tls, serve, .. }),
+            ) => CliCommand::Server(ServerArgs { advertise, no_tls, serve, ..args }),
             (CliCommand::Cluster(args), CliCommand::Cluster(ClusterArgs { port, serve, .. })) => {
                 CliCommand::Cluster(ClusterArgs { port, serve, ..args })
             }
@@ -228,7 +233,7 @@ mod tests {
 
     #[test]
     fn every_option_is_remembered_or_names_the_store() {
-        let naming = ["data", "id", "peers", "join", "cluster-id", "stores", "no-tls", "unset"];
+        let naming = ["data", "id", "peers", "join", "cluster-id", "stores", "unset"];
         for name in ["server", "cluster"] {
             for arg in program().find_subcommand(name).unwrap().get_arguments() {
                 let long = arg.get_long().unwrap();
@@ -248,7 +253,8 @@ mod tests {
         runs_as(&[ALL, "--wal direct", ""], &format!("{ALL} --wal direct"));
         runs_as(&[ALL, "--reads index", ""], &ALL.replace("lease", "index"));
         runs_as(&[ALL, &format!("--unset {}", REMEMBERED.join(",")), ""], "");
-        runs_as(&["--tls /t", "--no-tls", ""], "");
+        runs_as(&["--tls /t", "--no-tls", ""], "--no-tls");
+        runs_as(&["--no-tls", "--tls /t", "--unset tls"], "");
         runs_as(&["--password-file /p", "--no-password", ""], "--no-password");
         runs_as(&["--no-password", "--password-file /p", "--unset password-file"], "");
     }

@@ -66,6 +66,11 @@ impl AskError {
         self.starts_with(&["TRYAGAIN ", "BUSY ", "UNKNOWN ", "ERR max number of clients reached"])
     }
 
+    /// Returns true if the store has refused the command for good.
+    pub(crate) fn is_impossible(&self) -> bool {
+        self.starts_with(&["ERR "]) && !self.is_passing()
+    }
+
     /// Returns true if another store of the cluster could do better.
     pub(crate) fn is_local(&self) -> bool {
         matches!(self, AskError::Lost { .. }) || self.is_passing()

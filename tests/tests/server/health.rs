@@ -151,11 +151,12 @@ fn a_removal_without_room_says_what_is_lacking_and_ends_once_there_is_room() {
         let parts = ["store 1 can't leave yet: ", " MiB on store 2. ", "ctl keep 1"];
         parts.iter().all(|part| says.contains(part)).then_some(())
     };
-    wait_for("the reason", LONG, || is_explained(run(&remove).1)).unwrap();
+    wait_for("the reason", LONG, || is_explained(run(&[&remove[..], &["--no-wait"]].concat()).1))
+        .unwrap();
     small.await_page("/metrics", &["raftkv_store_has_shortage{store=\"1\"} 1\n"]);
 
     let log = stores.data(0).with_file_name("ctl");
-    let args: Vec<String> = remove.into_iter().chain(["--wait"]).map(String::from).collect();
+    let args: Vec<String> = remove.map(String::from).into();
     let start = || ChildProcess::start(Path::new(PROGRAM), &args, &log).unwrap();
     let (mut waiting, says) = (start(), || fs::read_to_string(&log).unwrap());
     wait_for("the reason while waiting", LONG, || {

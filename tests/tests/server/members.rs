@@ -14,14 +14,14 @@ use crate::program::run;
 use crate::{PROGRAM, start};
 
 /// Starts the program as a server, and returns the process and its log file.
-fn server(data: &Path, args: &[&str]) -> (ChildProcess, PathBuf) {
+pub(crate) fn server(data: &Path, args: &[&str]) -> (ChildProcess, PathBuf) {
     let own = ["server", "--data", data.to_str().unwrap()];
     let args: Vec<String> = own.iter().chain(args).map(|&arg| arg.to_owned()).collect();
     let log = data.with_extension("out");
     (ChildProcess::start(Path::new(PROGRAM), &args, &log).unwrap(), log)
 }
 
-fn wait_for_text(log: &Path, text: &str) {
+pub(crate) fn wait_for_text(log: &Path, text: &str) {
     wait_for(text, LONG, || fs::read_to_string(log).unwrap().find(text)).unwrap();
 }
 
@@ -104,6 +104,15 @@ fn m12_a_founder_that_lost_its_disk_does_not_start_again() {
     let args = stores.args(0);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let (code, says) = run(&args);
+    assert!(code == 2 && says.contains("mount its volume") && !stores.data(0).exists(), "{says}");
+
+    // The command in that error works, but only once. Here it is a mistake, which the other store notices.
+    let (_, init) = says.trim().split_once(": raftkv init ").unwrap();
+    let init = [vec!["init".to_owned()], shlex::split(init).unwrap()].concat();
+    assert_eq!(run(&init).0, 0);
+    let (code, says) = run(&init);
+    assert!(code == 2 && says.contains("Use an empty directory"), "{says}");
+    let (code, says) = run(&args);
     assert!(code == 3 && says.contains("a different data directory of this store"), "{says}");
     let (code, says) = run(&args);
     assert!(code == 3 && says.contains("while its cluster still exists"), "{says}");
@@ -139,7 +148,7 @@ fn a_leader_leaves_for_a_store_that_joins() {
     let spare = stores.data(2).with_file_name("spare");
     let (_spare, _) = server(&spare, &["--join", &address]);
     wait_for_stores(stores.address(other), &["id=1", "id=2", "id=3", "id=4 role=learner behind=0"]);
-    assert_eq!(ctl(&["remove", &id, "--wait"]), (0, "OK\n".to_owned()));
+    assert_eq!(ctl(&["remove", &id]), (0, "OK\n".to_owned()));
     let (code, says) = ctl(&["stores"]);
     assert!(code == 0 && says.contains("id=4 role=voter") && !says.contains(&format!("id={id} ")));
     write(stores.address(other), "k");
@@ -396,7 +405,8 @@ fn ctl_names_the_store_that_a_change_waits_for() {
         .unwrap();
 
     let reason = "the change waits until this store is up and has caught up: id=3 ";
-    wait_for(reason, LONG, || ctl(&["remove", "2"]).1.contains(reason).then_some(())).unwrap();
+    wait_for(reason, LONG, || ctl(&["remove", "2", "--no-wait"]).1.contains(reason).then_some(()))
+        .unwrap();
     wait_for_stores(
         at,
         &["id=1", "id=2 leaving=yes", "id=3 role=learner change_waits_for=response"],
@@ -410,12 +420,63 @@ fn ctl_names_the_store_that_a_change_waits_for() {
 }
 
 #[test]
-fn a_join_that_leaves_a_single_voter_says_how_to_get_more() {
-    let stores = start(1);
-    write(stores.address(0), "k");
-    let data = stores.data(0).with_file_name("new");
-    let (_new, log) = server(&data, &["--join", &stores.address(0).to_string()]);
-    wait_for_text(&log, "raftkv ctl set replicas 3");
+fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
+    let mut stores = start(1);
+    let at = stores.address(0);
+    write(at, "k");
+    stores.add().unwrap();
+    wait_for_stores(at, &["id=1", "id=2 role=learner"]);
+
+    // This store was killed after the cluster had added it.
+    let (data, peer) = (stores.data(2), stores.peer_address(2).to_string());
+    fs::create_dir(&data).unwrap();
+    fs::write(data.join("joining"), [&77u64.to_le_bytes()[..], &[1]].concat()).unwrap();
+    wait_for("the join", LONG, || {
+        ask(at, &["CTL", "JOIN", "77", &peer]).filter(|it| it.text() == "3")
+    })
+    .unwrap();
+    let third = stores.add().unwrap();
+    wait_for_stores(at, &["id=1 role=voter", "id=2 role=voter", "id=3 role=voter"]);
+
+    let lower = || ask(at, &["CTL", "SET", "REPLICAS", "1"]).filter(RedisReply::is_ok);
+    wait_for("one replica", LONG, lower).unwrap();
+    let voters = || Some(3 - ask(at, &["CTL", "STORES"])?.text().matches("role=learner").count());
+    wait_for("one voter", LONG, || voters().filter(|count| *count == 1)).unwrap();
+    let fourth = stores.add().unwrap();
+    write(stores.address(fourth), "after a join");
+    let learner = if stores.leader() == Some(third) { 1 } else { third };
+    stores.replace(learner).unwrap();
+    write(stores.address(learner), "after a replacement");
+    assert_eq!(ask(at, &["CTL", "GET", "REPLICAS"]), Some(RedisReply::Integer(1)));
+}
+
+#[test]
+fn a_store_only_confirms_its_own_removal_once_it_has_left() {
+    let mut stores = start(1);
+    let at = stores.address(0);
+    write(at, "k");
+    let second = stores.add().unwrap();
+    write(stores.address(second), "k");
+    stores.kill(second).unwrap();
+
+    let (log, remove) = (
+        stores.data(0).with_file_name("ctl"),
+        ["ctl", "--address", &at.to_string(), "remove", "1"].map(String::from),
+    );
+    let mut ctl = ChildProcess::start(Path::new(PROGRAM), &remove, &log).unwrap();
+    wait_for_stores(at, &["id=1 leaving=yes", "id=2"]);
+    stores.stop(0).unwrap();
+    assert_eq!(wait_for("ctl to end", LONG, || ctl.ended()).unwrap().code(), Some(1));
+
+    stores.start_one(0).unwrap();
+    write(at, "k");
+    fs::remove_file(&log).unwrap();
+    let mut ctl = ChildProcess::start(Path::new(PROGRAM), &remove, &log).unwrap();
+    wait_for_text(&log, "the change waits");
+    stores.start_one(second).unwrap();
+    let status = wait_for("ctl to end", LONG, || ctl.ended()).unwrap();
+    assert!(status.success(), "{}", fs::read_to_string(&log).unwrap());
+    wait_for_stores(stores.address(second), &["id=2 role=leader"]);
 }
 
 #[test]

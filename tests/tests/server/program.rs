@@ -22,6 +22,12 @@ pub(crate) fn run(args: &[impl AsRef<str>]) -> (i32, String) {
     (status.code().unwrap(), fs::read_to_string(log).unwrap())
 }
 
+/// Creates a cluster of one store.
+pub(crate) fn init(data: &str, peers: &str) {
+    let (code, says) = run(&["init", data, "--id", "1", "--peers", peers]);
+    assert_eq!(code, 0, "{says}");
+}
+
 /// A running server. Killed at the end of the test.
 struct Running {
     process: ChildProcess,
@@ -101,6 +107,9 @@ impl Scene {
     fn server(&self, peers: &str) -> Vec<String> {
         let (data, listen) = (self.store(1), format!("127.0.0.1:{}", self.ports.at(0)));
         let data = data.to_str().unwrap();
+        if !peers.contains(',') && !self.store(1).exists() {
+            init(data, peers);
+        }
         ["server", "--id", "1", "--peers", peers, "--data", data, "--listen", &listen]
             .map(str::to_owned)
             .to_vec()
@@ -395,6 +404,7 @@ fn the_password_is_still_required_after_a_restart() {
     let (listen, file) = (format!("127.0.0.1:{port}"), file.to_str().unwrap().to_owned());
     let again = ["server", "--data", &data];
     let more = ["--id", "1", "--peers", &peer, "--listen", &listen, "--password-file", &file];
+    init(&data, &peer);
     for args in [[&again[..], &more].concat(), again.to_vec()] {
         let running = scene.start(&args);
         assert!(ask(port, "GET k").starts_with("NOAUTH "), "{args:?}");

@@ -1,4 +1,4 @@
-//! Encrypted connections of real processes.
+//! Who can reach the data of real processes.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,8 @@ use tempfile::TempDir;
 
 use crate::PROGRAM;
 use crate::clients::is_installed;
-use crate::program::run;
+use crate::members::{server, wait_for_text};
+use crate::program::{init, run};
 
 #[test]
 fn an_encrypted_cluster_serves_who_knows_its_authority() {
@@ -76,7 +77,8 @@ fn tools_and_sentinel_work_with_a_password_and_tls() {
 
     let (address, peers) =
         (format!("127.0.0.1:{}", ports.at(1)), format!("1=127.0.0.1:{}", ports.at(2)));
-    let server = ["server", "--id", "1", "--peers", &peers, "--listen", &address, "--data", &data];
+    init(&data, &peers);
+    let server = ["server", "--listen", &address, "--data", &data];
     let args = [&server[..], &secure, &["--advertise-clients", "localhost:6379"]].concat();
     let args: Vec<String> = args.into_iter().map(str::to_owned).collect();
     let _store = ChildProcess::start(Path::new(PROGRAM), &args, &dir.path().join("log")).unwrap();
@@ -105,6 +107,37 @@ fn tools_and_sentinel_work_with_a_password_and_tls() {
         let output = cli.output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "localhost\n6379\n");
     }
+}
+
+#[test]
+fn plain_text_beyond_loopback_is_asked_for_once_and_before_anything_is_written() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
+    let data = dir.path().join("data").to_str().unwrap().to_owned();
+    let [near, peer] = [0, 1].map(|at| format!("127.0.0.1:{}", ports.at(at)));
+    let open = format!("0.0.0.0:{}", ports.at(2));
+    let peers = format!("1={peer},2=127.0.0.1:1");
+    // Nothing accepts its connections, so a store that had contacted it would still wait.
+    let cluster = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let join = cluster.local_addr().unwrap().to_string();
+
+    for role in [&["--id", "1", "--peers", &peers][..], &["--join", &join]] {
+        for [clients, stores] in [[&open, &peer], [&near, &open]] {
+            let listen = ["--listen", clients, "--listen-peers", stores];
+            let (code, says) = run(&[&["server", "--data", &data], role, &listen].concat());
+            assert!(code == 2 && says.contains("--tls DIR") && says.contains("--no-tls"), "{says}");
+        }
+    }
+    cluster.set_nonblocking(true).unwrap();
+    assert!(cluster.accept().is_err() && !Path::new(&data).exists());
+
+    let first = ["--id", "1", "--peers", &peers, "--listen", &open, "--no-tls"];
+    for options in [&first[..], &[]] {
+        let (mut store, log) = server(Path::new(&data), options);
+        wait_for_text(&log, "Ctrl-C stops");
+        store.stop().unwrap();
+        fs::remove_file(log).unwrap();
+    }
+    assert_eq!(run(&["server", "--data", &data, "--unset", "no-tls"]).0, 2);
 }
 
 /// A short version of `cargo run --release -p tests --bin fuzz -- --frames 10000000`.

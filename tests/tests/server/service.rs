@@ -2,12 +2,15 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use harness::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_for};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::program::run;
+use crate::program::{init, run};
 use crate::{PROGRAM, report_missing};
 
 const USER: u32 = 61234;
@@ -48,11 +51,19 @@ impl Machine {
         format!("127.0.0.1:{}", self.ports.at(number))
     }
 
+    /// Starts a single store, whose cluster root has created.
     fn start(&self, command: &str) -> ChildProcess {
-        let (dir, listen, peer) = (self.dir.path().display(), self.address(0), self.address(1));
+        let peers = format!("1={}", self.address(1));
+        if !self.at("data/store").exists() {
+            init(self.at("data").to_str().unwrap(), &peers);
+        }
+        self.run(&format!("{command} --id 1 --peers {peers}"))
+    }
+
+    fn run(&self, command: &str) -> ChildProcess {
+        let (dir, listen) = (self.dir.path().display(), self.address(0));
         let script = format!(
-            "cd '{dir}'; install '{PROGRAM}' raftkv; PATH=$PWD:$PATH; \
-             {command} --data data --id 1 --peers 1={peer} --listen {listen}"
+            "cd '{dir}'; install '{PROGRAM}' raftkv; PATH=$PWD:$PATH; {command} --data data --listen {listen}"
         );
         ChildProcess::start(Path::new("/bin/sh"), &["-c".into(), script], &self.at("log")).unwrap()
     }
@@ -114,6 +125,74 @@ fn the_service_starts_after_root_has_used_its_directory() {
         }
         machine.refuses(AS_USER, "chown -R");
     }
+}
+
+/// Sends a line as `user`. Returns the first line of the reply, or closes the socket at once.
+fn send_as(user: u32, address: &str, line: &str, waits: bool) -> String {
+    let read = if waits { "head -n 1 <&3" } else { "" };
+    let script = format!(
+        "exec 3<>/dev/tcp/{}; printf '{line}\\r\\n' >&3; {read}",
+        address.replace(':', "/")
+    );
+    let output =
+        Command::new("bash").args(["-c", &script]).uid(user).current_dir("/").output().unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn without_a_password_only_the_own_account_and_root_are_served() {
+    let Some(machine) = Machine::with_owner(USER) else { return };
+    let (at, other) = (machine.address(0), USER + 1);
+    let (mut store, mut root) = machine.serve(AS_USER);
+    assert_eq!(send_as(USER, &at, "SET k own", true), "+OK\r\n");
+    assert!(send_as(other, &at, "GET k", true).starts_with("-DENIED "));
+
+    // This socket is closed before the store accepts it, and then seems to belong to root.
+    store.signal(Signal::STOP).unwrap();
+    send_as(other, &at, "SET k other", false);
+    store.signal(Signal::CONT).unwrap();
+    let is_refused =
+        || root.ask("INFO stats").text().contains("rejected_connections:2").then_some(());
+    wait_for("the refusal", LONG, is_refused).unwrap();
+    assert_eq!(root.ask("GET k").text(), "own");
+
+    store.stop().unwrap();
+    let _store = machine.serve(&format!("{AS_USER} --no-password"));
+    assert_eq!(send_as(other, &at, "EXISTS k", true), ":1\r\n");
+}
+
+#[test]
+fn without_a_choice_about_tls_stores_of_two_accounts_refuse_each_other() {
+    let Some(machines) =
+        [USER, USER + 1].map(Machine::with_owner).into_iter().collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
+    let peers = format!("1={},2={}", machines[0].address(1), machines[1].address(1));
+    let start = |id: u32, options: &str| {
+        let (machine, user) = (&machines[id as usize - 1], USER + id - 1);
+        let command = AS_USER.replace(&USER.to_string(), &user.to_string());
+        machine.run(&format!("{command} --id {id} --peers {peers} {options}"))
+    };
+
+    // Whether it calls or is called, the first store says nothing that would let the other one in.
+    let (first, _second) = (start(1, ""), start(2, "--no-tls"));
+    let says = |text| {
+        machines[0]
+            .log()
+            .lines()
+            .any(|line| line.contains(text) && line.contains("another account"))
+    };
+    wait_for("both refusals", LONG, || {
+        (says("cannot reach store 2") && says("refused a connection")).then_some(())
+    })
+    .unwrap();
+    assert!(!machines.iter().any(|it| it.log().contains("the cluster has been created")));
+
+    drop(first);
+    let _first = start(1, "--no-tls");
+    wait_for("the cluster", LONG, || machines[0].log().find("the cluster has been created"))
+        .unwrap();
 }
 
 #[test]

@@ -16,7 +16,7 @@ use raftstore::codec::message::PeerMessage;
 use raftstore::identity::{Claim, ClusterId};
 use raftstore::store::RegionStatus;
 use raftstore::transport::local::Network;
-use raftstore::transport::{Packet, Receiver, SendError, SnapshotStream, Transport};
+use raftstore::transport::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use raftstore::{RegionId, StoreId};
 use tempfile::TempDir;
 
@@ -29,11 +29,11 @@ type Receivers = Arc<Mutex<BTreeMap<StoreId, Arc<dyn Receiver>>>>;
 /// A store's connections. Within a process, none ever break, so the test has to report that.
 struct BreakableTransport {
     store: StoreId,
-    inner: Arc<dyn Transport>,
+    inner: Arc<dyn PacketTransport>,
     receivers: Receivers,
 }
 
-impl Transport for BreakableTransport {
+impl PacketTransport for BreakableTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         self.receivers.lock().insert(self.store, Arc::clone(&receiver));
         self.inner.start(claim, receiver)

@@ -1,0 +1,73 @@
+//! `raftkv init` creates a cluster with a single founder.
+//!
+//! No other founder could tell such a store that it has lost its disk. So `raftkv server` never creates
+//! its directory, and this is a command rather than an option, which would stay in a service's definition.
+
+use std::path::PathBuf;
+
+use raftstore::StoreId;
+use raftstore::identity::{ClusterId, StoreFile};
+
+use super::args::{Invocation, ServerArgs};
+use super::directory::check_new;
+use super::error::RunError;
+use super::output::say;
+use super::peers::Peers;
+use super::reconcile::Membership;
+use super::restore::{Stopped, start_command};
+use super::saved::SavedSettings;
+use crate::options;
+
+#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[command(after_help = "Then start the store: raftkv server --data DIR\n\
+                        Never run this for a store that has lost its data, or from a service's definition.")]
+#[non_exhaustive]
+pub struct InitArgs {
+    /// Data directory of the new store, which must be empty or not exist
+    #[arg(value_name = "DIR")]
+    pub data: PathBuf,
+    /// Id of the new store
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub id: u64,
+    /// The store's id and its address for other stores: 1=HOST:PORT
+    #[arg(long, value_name = "LIST")]
+    pub peers: Peers,
+    /// Address for clients [default: specified when the store is first started]
+    #[arg(long, value_name = "HOST:PORT", value_parser = options::address)]
+    pub listen: Option<String>,
+}
+
+pub(super) fn run(args: &InitArgs, invocation: &Invocation) -> Result<(), RunError> {
+    let InitArgs { data, id, peers, listen } = args;
+    check_new(data)?;
+    let dir = Stopped::open(data)?;
+    // A store may have come and gone before we got the lock.
+    check_new(data)?;
+
+    let mut note = SavedSettings::default();
+    note.apply(&invocation.changes);
+    listen.iter().for_each(|address| note.set("listen", address));
+
+    let cluster = invocation.cluster_id.map(ClusterId).unwrap_or_default();
+    let mut record =
+        StoreFile::new(StoreId(*id), cluster, dir.disk.random().max(1), &peers.stores());
+    record.note = note.to_string();
+    record.addresses.clone_from(peers.addresses());
+    record.create(&*dir.disk).map_err(|error| dir.identity(error))?;
+
+    let data = data.display();
+    say(&format!(
+        "{data}: store {id} of a new cluster\nStart it with: {}\n",
+        start_command(&data, &record)
+    ));
+    Ok(())
+}
+
+/// Returns the error for a server that would create this cluster, with the command that does.
+pub(super) fn advice(args: &ServerArgs, membership: &Membership) -> RunError {
+    let Membership { store, peers, .. } = membership;
+    let quoted = |word: &str| shlex::try_quote(word).map_or(word.to_owned(), String::from);
+    let cluster = args.cluster_id.map(|id| format!(" --cluster-id {id}")).unwrap_or_default();
+    let options = format!("--id {store} --peers {}{cluster}", quoted(&peers.to_string()));
+    RunError::LoneFounder { data: quoted(&args.data.to_string_lossy()), options }
+}

@@ -175,20 +175,22 @@ fn answer(server: &mut Server, asker: NodeId, index: Index, context: Bytes) {
     }
 }
 
-// ---- Leases ----
-
-/// Returns the tag for a server that is starting.
-pub(crate) fn tag(source: ReadTag) -> Option<[u8; 8]> {
-    match source {
-        ReadTag::Random => Some(RandomState::new().hash_one(0).to_le_bytes()),
-        ReadTag::Given(number) => Some(number.to_le_bytes()),
-        ReadTag::Off => None,
+/// Turns a random tag into a given one, for a server that is starting.
+pub(crate) fn draw(tag: ReadTag) -> ReadTag {
+    match tag {
+        ReadTag::Random => ReadTag::Given(RandomState::new().hash_one(0)),
+        other => other,
     }
+}
+
+fn tag(server: &Server) -> Option<[u8; 8]> {
+    let ReadTag::Given(number) = server.config.read_tag else { return None };
+    Some(number.to_le_bytes())
 }
 
 /// Returns the context under which a follower forwards a read of its own client.
 pub(crate) fn tagged(server: &Server, context: Bytes) -> Bytes {
-    match server.read_tag {
+    match tag(server) {
         Some(tag) => [&tag[..], &context].concat().into(),
         None => context,
     }
@@ -196,7 +198,7 @@ pub(crate) fn tagged(server: &Server, context: Bytes) -> Bytes {
 
 /// Returns the client's context, or `None` if the read is from before a restart.
 pub(crate) fn untagged(server: &Server, context: Bytes) -> Option<Bytes> {
-    match server.read_tag {
+    match tag(server) {
         Some(tag) => context.starts_with(&tag).then(|| context.slice(tag.len()..)),
         None => Some(context),
     }
@@ -206,6 +208,8 @@ pub(crate) fn untagged(server: &Server, context: Bytes) -> Option<Bytes> {
 pub(crate) fn received(server: &Server, asker: NodeId, context: Bytes) -> Option<Bytes> {
     if asker == server.config.id { untagged(server, context) } else { Some(context) }
 }
+
+// ---- Leases ----
 
 /// Returns the duration of a lease in ticks.
 ///

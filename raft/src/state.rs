@@ -72,8 +72,6 @@ pub(crate) struct Server {
     /// role changes (§5.2).
     pub(crate) election_timeout: u32,
     pub(crate) random: fastrand::Rng,
-    /// Precedes the context of each read that this server forwards for its own clients.
-    pub(crate) read_tag: Option<[u8; 8]>,
     pub(crate) out: Outbox,
 }
 

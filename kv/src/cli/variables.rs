@@ -267,7 +267,8 @@ mod tests {
     #[test]
     fn values_are_read_as_environment_files_leave_them() {
         for (list, words) in [
-            ("RAFTKV_JOIN= RAFTKV_TLS=\r RAFTKV_METRICS=\"\" RAFTKV_NO_TLS=0", ""),
+            ("RAFTKV_JOIN= RAFTKV_TLS=\r RAFTKV_METRICS=\"\"", ""),
+            ("RAFTKV_NO_TLS=0", "--unset=no-tls"),
             ("\u{feff}RAFTKV_ID=1\r RAFTKV_TLS='t'\r", "--id=1 --tls=t"),
             ("RAFTKV_NO_PASSWORD=1 RAFTKV_NO_TLS=Yes", "--no-tls --no-password"),
             ("RAFTKV_NO_PASSWORD=False", "--unset=no-password"),

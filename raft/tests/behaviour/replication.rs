@@ -579,8 +579,9 @@ mod fetch {
             self.inner.snapshot()
         }
 
-        fn members_index(&self) -> Option<raft::Index> {
-            self.inner.members_index()
+        /// With an index, the start would need entries.
+        fn members_index(&self) -> Option<Index> {
+            None
         }
     }
 

@@ -251,7 +251,7 @@ fn a_full_disk_is_waited_for_and_a_read_only_one_is_refused() {
         return;
     }
     let mount = MountGuard(&data);
-    stores.start_one(0).unwrap();
+    stores.found().unwrap();
     serve(&stores);
     // Once the disk is full, this write and any later ones must not be acknowledged.
     let value = "x".repeat(4 << 20);

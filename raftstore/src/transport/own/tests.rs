@@ -10,6 +10,7 @@ use raft::{Body, Message, NodeId};
 use super::links::{Actions, Arrival, Links, SILENCE_TICKS};
 use crate::codec::message::PeerMessage;
 use crate::disk::SimDisk;
+use crate::disk::sim::Crash;
 use crate::identity::contact::Contact;
 use crate::identity::{Claim, ClusterId, Forgotten};
 use crate::region::{Epoch, Region, RegionId, StoreId};
@@ -202,6 +203,7 @@ fn a_store_that_has_lost_data_exchanges_nothing_and_stops() {
         world.connect();
         let is_emptied = seed % 2 == 0;
         let other_disk = if is_emptied { SimDisk::new(!seed) } else { world.disk(victim).fork() };
+        other_disk.crash(Crash::Process);
 
         // The others learn from Raft's messages how far its log reaches.
         world.stores[&victim].claim.set_durable(Lsn(9));

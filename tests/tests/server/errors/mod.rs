@@ -38,6 +38,7 @@ const UNSEEN: &[(&str, &str)] = &[
         "the store's spare memory is held by {0}, and the write can be retried",
         "it depends on timing; the tests of the service cause it",
     ),
+    ("ERR this store has been removed from the cluster", "the tests of removals cause it"),
     ("ERR the interpreter has failed; please report this bug", "only a bug can cause it"),
     (
         "ERR unexpected result from the store; please report this bug",

@@ -40,8 +40,8 @@ pub enum ReadTag {
     #[default]
     Random,
     /// For simulations that need the same bytes in each run, and for platforms without entropy. Give
-    /// another number at each start.
-    Given(u64),
+    /// other bytes at each start.
+    Given([u8; 8]),
     /// Messages carry the bare context. The caller's contexts must be unique across restarts.
     Off,
 }

@@ -178,29 +178,24 @@ fn answer(server: &mut Server, asker: NodeId, index: Index, context: Bytes) {
 /// Turns a random tag into a given one, for a server that is starting.
 pub(crate) fn draw(tag: ReadTag) -> ReadTag {
     match tag {
-        ReadTag::Random => ReadTag::Given(RandomState::new().hash_one(0)),
+        ReadTag::Random => ReadTag::Given(RandomState::new().hash_one(0).to_le_bytes()),
         other => other,
     }
 }
 
-fn tag(server: &Server) -> Option<[u8; 8]> {
-    let ReadTag::Given(number) = server.config.read_tag else { return None };
-    Some(number.to_le_bytes())
-}
-
 /// Returns the context under which a follower forwards a read of its own client.
 pub(crate) fn tagged(server: &Server, context: Bytes) -> Bytes {
-    match tag(server) {
-        Some(tag) => [&tag[..], &context].concat().into(),
-        None => context,
+    match server.config.read_tag {
+        ReadTag::Given(tag) => [&tag[..], &context].concat().into(),
+        _ => context,
     }
 }
 
 /// Returns the client's context, or `None` if the read is from before a restart.
 pub(crate) fn untagged(server: &Server, context: Bytes) -> Option<Bytes> {
-    match tag(server) {
-        Some(tag) => context.starts_with(&tag).then(|| context.slice(tag.len()..)),
-        None => Some(context),
+    match server.config.read_tag {
+        ReadTag::Given(tag) => context.starts_with(&tag).then(|| context.slice(tag.len()..)),
+        _ => Some(context),
     }
 }
 

@@ -352,17 +352,20 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
     let _two = join(2, None);
     assert_eq!(replicas(), 1);
     // This is what a crash before the raise leaves behind.
-    let interrupted = StoreChange::Join { start: 7, address: "4".to_owned(), replaces: None };
+    let interrupted = StoreChange::Join { start: 7, address: "3".to_owned(), replaces: None };
     assert_eq!(one.change_stores(&interrupted), Ok(3));
     until(|| one.stores().len() == 3);
-    let four = join(4, Some(3));
+    let four = join(4, None);
     assert_eq!(replicas(), 3);
+    until(|| one.change_stores(&StoreChange::Leave(StoreId(3))).is_ok());
     one.watch().find(|view| view.voters == [1, 2, 4]).expect("it runs");
 
     until(|| one.change_stores(&StoreChange::Replicas(1)).is_ok());
     until(|| one.change_stores(&StoreChange::Lead(StoreId(1))).is_ok() || one.leader() != Some(4));
     drop(four);
-    let _later = [join(5, Some(4)), join(6, None)];
+    let five = join(5, Some(4));
+    until(|| five.read(|_| ()).is_ok());
+    let _six = join(6, None);
     assert_eq!(replicas(), 1);
 }
 
@@ -442,6 +445,16 @@ fn a_store_that_other_machines_can_reach_needs_a_choice_about_tls_and_remembers_
     drop(store().no_tls().open(1, [(1, "127.0.0.1:1")]).expect("it opens"));
     fails(store().tls("no such directory").resume(), "no such directory");
     drop(store().resume().expect("the last start that succeeded had `no_tls`"));
+
+    let tls = TempDir::new().expect("a directory");
+    let own = rcgen::generate_simple_self_signed(["raftkv".to_owned()]).expect("a certificate");
+    let texts = [own.cert.pem(), own.cert.pem(), own.signing_key.serialize_pem()];
+    for (file, text) in raftstore::transport::tls::FILES.iter().zip(texts) {
+        std::fs::write(tls.path().join(file), text).expect("room");
+    }
+    drop(store().tls(&tls).resume().expect("it opens"));
+    drop(tls);
+    fails(store().resume(), "ca.pem");
 }
 
 #[test]

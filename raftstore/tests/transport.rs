@@ -109,6 +109,7 @@ impl Transport for Faulty {
 
 /// Restarts each store once under faults. The last one misses enough to need a snapshot.
 fn run_with_faults(seed: u64) {
+    println!("seed {seed}");
     let (dir, inboxes) = (TempDir::new().expect("a directory"), Arc::default());
     let faults =
         Arc::new(Mutex::new(Faults { random: fastrand::Rng::with_seed(seed), held: Vec::new() }));

@@ -51,9 +51,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let stores: Vec<_> =
         asked.or_else(|| known.as_ref().map(StoreFile::founders)).unwrap_or_else(default);
     let mut server = serve.options(stores.len())?;
-    // This command has no --no-tls. If all accounts may use the data, they may also run stores.
-    let no_tls = serve.no_password;
-    serve.check_accounts(no_tls)?;
+    serve.check_accounts()?;
     // The standard library doesn't have random numbers, but `RandomState` is seeded with some.
     let new = || ClusterId(RandomState::new().hash_one(0));
     let has_grown = known.iter().flat_map(|it| it.addresses.keys()).any(|id| !stores.contains(id));
@@ -99,7 +97,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         options.open_disk = directory_opener(wal.unwrap_or_default());
         options.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
-        let transport = doors.transport(store, network.transport(store), no_tls)?;
+        let transport = doors.transport(store, network.transport(store), serve.no_tls)?;
         starts.push((store, move || RunningStore::start(options, transport, listener)));
     }
     if let Some(error) = given_up.filter(|_| starts.is_empty()) {

@@ -66,7 +66,8 @@ pub(crate) enum RunError {
     NewStore(PathBuf),
     #[error(
         "there is no data in {data}, and --peers lists no other store that could notice a loss. If this store has run \
-         before, mount its volume. To create a new, empty cluster, run this once, and start the store again: \
+         before, mount its volume. If that is lost, and others have joined its cluster, replace it with --join HOST:PORT instead \
+         of --id and --peers. To create a new, empty cluster, run this once, and start the store again: \
          raftkv init {data} {options}"
     )]
     LoneFounder { data: String, options: String },

@@ -47,6 +47,9 @@ use crate::server::backup::Extent;
 /// For the cluster to add a store that it has accepted.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// From the error for more voters than stores.
+const TOO_FEW: &str = "each replica needs its own store";
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("{0}")]
@@ -162,7 +165,9 @@ impl Attempt {
 
         let stores = ask(contact, &["CTL", "STORES"], signals)?;
         let stores = String::from_utf8_lossy(&stores);
-        let staying = stores.lines().filter(|line| !line.contains(" leaving=yes")).count();
+        // A store that never ran may stem from a join that has ended before the raise.
+        let counts = |line: &&str| !line.contains(" leaving=yes") && !line.contains(" started=no");
+        let staying = stores.lines().filter(counts).count();
         let (start, is_growing) = (dir.random().max(1), (staying as u64) < VOTERS_MIN);
         disk::replace(dir, START_FILE, &[&start.to_le_bytes()[..], &[is_growing.into()]].concat())?;
         Ok(Attempt { start, is_growing })
@@ -187,7 +192,9 @@ fn raise_voters(
         return Ok(());
     }
     match ask(contact, &["CTL", "SET", "REPLICAS", &VOTERS_MIN.to_string()], signals) {
-        Err(RunError::Join(JoinError::Store(error))) if error.is_impossible() => Ok(()),
+        Err(RunError::Join(JoinError::Store(error))) if error.to_string().contains(TOO_FEW) => {
+            Ok(())
+        }
         outcome => outcome.map(drop),
     }
 }

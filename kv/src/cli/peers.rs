@@ -19,16 +19,14 @@ pub enum PeersError {
     Form(String),
     #[error("'{}' is not a valid store id. Use a number from 1", one_line(.0))]
     Id(String),
-    #[error("store {0} is listed twice")]
-    TwiceStore(StoreId),
     /// Listening on an address such as 0.0.0.0 works, but connecting to it doesn't.
     #[error(
         "other stores cannot connect to {0}. Use the actual address of this store here, and set \
              --listen-peers to {0}"
     )]
     Unspecified(String),
-    #[error("the address {0} is listed twice")]
-    TwiceAddress(String),
+    #[error(transparent)]
+    List(AddressError),
 }
 
 impl FromStr for Peers {
@@ -54,8 +52,7 @@ impl FromStr for Peers {
                 Err(PeersError::Form(item.map_or(wrong.clone(), |(id, _)| format!("{id}={wrong}"))))
             }
             Err(AddressError::Unspecified(address)) => Err(PeersError::Unspecified(address)),
-            Err(AddressError::TwiceAddress(address)) => Err(PeersError::TwiceAddress(address)),
-            Err(AddressError::TwiceStore(store)) => Err(PeersError::TwiceStore(store)),
+            Err(other) => Err(PeersError::List(other)),
         }
     }
 }

@@ -73,9 +73,6 @@ impl Changes {
 
         let mut given = values(command);
         given.retain(|name, value| default.get(name) != Some(value));
-        if matches!(command, CliCommand::Server(args) if args.no_tls) {
-            given.insert("no-tls", "true".into());
-        }
         Changes { given, unset: Vec::new() }
     }
 }
@@ -99,6 +96,7 @@ fn values(command: &CliCommand) -> BTreeMap<&'static str, OsString> {
         ("password-file", password_file.map(Into::into)),
         ("no-password", text(&serve.no_password)),
         ("tls", tls.map(Into::into)),
+        ("no-tls", text(&serve.no_tls)),
         ("reads", text(&serve.reads)),
         ("election-timeout", text(&serve.election_timeout.as_millis())),
         ("metrics", metrics.map(Into::into)),
@@ -188,10 +186,9 @@ impl SavedSettings {
             log::info!("options from the last start, which --unset removes: {kept}");
         }
         let command = match (now.command, whole.command.clone()) {
-            (
-                CliCommand::Server(args),
-                CliCommand::Server(ServerArgs { advertise, no_tls, serve, .. }),
-            ) => CliCommand::Server(ServerArgs { advertise, no_tls, serve, ..args }),
+            (CliCommand::Server(args), CliCommand::Server(ServerArgs { advertise, serve, .. })) => {
+                CliCommand::Server(ServerArgs { advertise, serve, ..args })
+            }
             (CliCommand::Cluster(args), CliCommand::Cluster(ClusterArgs { port, serve, .. })) => {
                 CliCommand::Cluster(ClusterArgs { port, serve, ..args })
             }

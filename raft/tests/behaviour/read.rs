@@ -174,14 +174,18 @@ fn a_follower_only_takes_replies_to_the_reads_of_this_start() {
         let Body::ReadIndex { context } = request.body else { panic!("{request:?}") };
         message(1, 2, 1, Body::ReadIndexReply { index: 0, context })
     };
-    for [before, after] in [[ReadTag::Random; 2], [ReadTag::Given(1), ReadTag::Given(2)]] {
+    for [before, after] in [[ReadTag::Random; 2], [ReadTag::Given([1; 8]), ReadTag::Given([2; 8])]]
+    {
         let ((_, old), (mut node, new)) = (asking_follower(before), asking_follower(after));
         node.ask(reply(old));
         assert!(node.reads.is_empty());
         node.ask(reply(new));
         assert_eq!(node.reads, [ReadState { index: 0, context: "a".into() }]);
     }
-    assert_eq!(asking_follower(ReadTag::Given(1)).1, asking_follower(ReadTag::Given(1)).1);
+    assert_eq!(
+        asking_follower(ReadTag::Given([1; 8])).1,
+        asking_follower(ReadTag::Given([1; 8])).1
+    );
 }
 
 /// A former leader passes a read on to the server that it believes to lead, which may be the asker.
@@ -191,10 +195,10 @@ fn a_read_that_returns_to_its_server_keeps_its_context() {
     let returned = Message { to: id(2), ..request.clone() };
     assert_eq!(node.ask(returned.clone()), [request]);
 
-    let mut leader = server(2, &[2]).tune(|config| config.read_tag = ReadTag::Given(7)).lead();
+    let mut leader = server(2, &[2]).tune(|config| config.read_tag = ReadTag::Given([7; 8])).lead();
     leader.ask(returned);
     assert!(leader.reads.is_empty(), "that read is from another start");
-    leader.ask(Message { to: id(2), ..asking_follower(ReadTag::Given(7)).1 });
+    leader.ask(Message { to: id(2), ..asking_follower(ReadTag::Given([7; 8])).1 });
     assert_eq!(leader.reads, [ReadState { index: 1, context: "a".into() }]);
 }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{PAUSE, Replica};
 use crate::cluster::{StoreChange, StoreChangeError, VOTERS_MIN};
 use crate::machine::Unknown;
-use crate::region::{Peer, StoreId};
+use crate::region::StoreId;
 use crate::state::{Freshness, ReplicaError, State};
 use crate::task::block_on;
 use crate::transport::address;
@@ -89,9 +89,8 @@ impl<S: State> Replica<S> {
         }
 
         // A store that never ran may stem from a call that a crash has cut short before the raise.
-        let counts = |peer: &&Peer| Some(peer.store) != replaces || self.node.has_run(peer);
-        let staying = before.peers.iter().filter(|peer| !peer.is_leaving);
-        let is_growing = (staying.filter(counts).count() as u64) < VOTERS_MIN;
+        let staying = before.peers.iter().filter(|it| !it.is_leaving && self.node.has_run(it));
+        let is_growing = (staying.count() as u64) < VOTERS_MIN;
 
         let store = StoreId(self.change_stores(&StoreChange::Join { start, address, replaces })?);
         let raised = if is_growing { self.raise_voters().map_err(cause) } else { Ok(()) };

@@ -39,7 +39,7 @@ impl<const BATCHES: bool> Node for Wrapped<BATCHES> {
 
         let (id, applied) = (NodeId::new(io.id()).expect("not zero"), snapshot.meta.last);
         let seed = io.random(0..u64::MAX);
-        let read_tag = raft::ReadTag::Given(seed);
+        let read_tag = raft::ReadTag::Given(seed.to_le_bytes());
         let config = Config { applied: applied.index, seed, read_tag, ..Config::new(id) };
         let raw = RawNode::new(config, Box::new(storage.clone())).expect("a consistent log");
 

@@ -435,6 +435,8 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
         ask(at, &["CTL", "JOIN", "77", &peer]).filter(|it| it.text() == "3")
     })
     .unwrap();
+    let is_new = || ask(at, &["CTL", "STORES"]).filter(|it| it.text().contains(" started=no"));
+    wait_for("the field", LONG, is_new).unwrap();
     let third = stores.add().unwrap();
     wait_for_stores(at, &["id=1 role=voter", "id=2 role=voter", "id=3 role=voter"]);
 
@@ -448,6 +450,21 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
     stores.replace(learner).unwrap();
     write(stores.address(learner), "after a replacement");
     assert_eq!(ask(at, &["CTL", "GET", "REPLICAS"]), Some(RedisReply::Integer(1)));
+}
+
+#[test]
+fn a_store_that_never_ran_does_not_count_as_the_third() {
+    let mut stores = start(1);
+    let at = stores.address(0);
+    write(at, "k");
+    let join = || ask(at, &["CTL", "JOIN", "77", "127.0.0.1:1"]).filter(|it| it.text() == "2");
+    wait_for("the join", LONG, join).unwrap();
+    let join = || ask(at, &["CTL", "JOIN", "78", "127.0.0.1:2"]).filter(|it| it.text() == "3");
+    wait_for("the join", LONG, join).unwrap();
+
+    let added = stores.add().unwrap();
+    write(stores.address(added), "after a join");
+    assert_eq!(ask(at, &["CTL", "GET", "REPLICAS"]), Some(RedisReply::Integer(3)));
 }
 
 #[test]

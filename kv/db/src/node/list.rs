@@ -29,6 +29,7 @@ pub(super) fn list_stores(
         (directory.region_count() > 1).then(|| others.filter(|row| row.has_vote(store)).count())
     };
 
+    let peers = node.status(region).map(|it| it.region.peers.clone()).unwrap_or_default();
     let line = |store: StoreStatus| {
         let health = health.iter().find(|health| health.id == store.id);
         let wait = match store.seen {
@@ -52,7 +53,9 @@ pub(super) fn list_stores(
             _ => text,
         };
         let founder = if founders.contains_key(&store.id) { " founder=awaited" } else { "" };
-        format!("{text}{founder}{wait}\n")
+        let is_new = peers.iter().any(|it| it.store == store.id && !node.has_run(it));
+        let started = if is_new { " started=no" } else { "" };
+        format!("{text}{founder}{started}{wait}\n")
     };
     node.stores(region).into_iter().map(line).collect()
 }

@@ -132,11 +132,11 @@ fn opening_the_log_syncs_a_fresh_copy_and_its_path() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let copy = root.path().join("copies/data");
     fs::create_dir_all(&copy).expect("there is room");
-    for name in ["checkpoint", "state"] {
+    for name in ["checkpoint-1", "own.db", "state"] {
         fs::write(copy.join(name), "copied").expect("there is room");
     }
 
     let _lock = open_dir(&copy, WriteRoute::Written).lock_log().expect("free");
     let found = calls.take();
-    assert!(found.contains("sync checkpoint, sync state, sync copies"), "{found}");
+    assert!(found.contains("sync checkpoint-1, sync state, sync copies"), "{found}");
 }

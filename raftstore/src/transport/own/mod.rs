@@ -140,6 +140,8 @@ struct Running {
     transport: Arc<dyn Transport>,
     links: Links,
     transfers: Transfers,
+    /// The threads that receive snapshots, which must not touch the directory after a stop.
+    receiving: Mutex<Vec<JoinHandle<()>>>,
     warnings: Mutex<RateLimit>,
 }
 
@@ -152,6 +154,7 @@ impl PacketTransport for Adapter {
                 transport: Arc::clone(&self.transport),
                 links: Links::new(claim),
                 transfers: Transfers::default(),
+                receiving: Mutex::default(),
                 warnings: Mutex::default(),
             })
         });
@@ -199,15 +202,20 @@ impl PacketTransport for Adapter {
     fn stop(&self) {
         self.inputs.close();
         self.greetings.close();
-        for thread in mem::take(&mut *self.threads.lock()) {
-            // Panics were already logged.
-            let _ = thread.join();
-        }
+        join_all(&self.threads);
         if let Some(running) = self.running.get() {
-            running.links.contacts().into_keys().for_each(|store| running.cut(store));
+            running.links.contacts().into_keys().for_each(|store| running.links.cut(store));
+            running.transfers.cancel_all();
+            join_all(&running.receiving);
         }
         self.transport.stop();
     }
+}
+
+fn join_all(threads: &Mutex<Vec<JoinHandle<()>>>) {
+    let threads = mem::take(&mut *threads.lock());
+    // Panics were already logged.
+    threads.into_iter().for_each(|thread| _ = thread.join());
 }
 
 impl Running {

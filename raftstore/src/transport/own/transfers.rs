@@ -38,6 +38,10 @@ impl Transfers {
     pub(super) fn cancel(&self, store: StoreId) {
         self.0.lock().retain(|(other, _), _| *other != store);
     }
+
+    pub(super) fn cancel_all(&self) {
+        self.0.lock().clear();
+    }
 }
 
 /// One end of a transfer.
@@ -71,7 +75,9 @@ pub(super) fn on_frame(
                 let is_whole = transfer.receive(&**receiver, message).is_ok();
                 let _ = post(running, id, |out| frame::encode_verdict(is_whole, out));
             };
-            running.spawn("receive", receiver, receive).is_ok()
+            let mut threads = running.receiving.lock();
+            threads.retain(|thread| !thread.is_finished());
+            running.spawn("receive", receiver, receive).map(|thread| threads.push(thread)).is_ok()
         }
         frame => {
             let is_verdict = matches!(frame, Frame::Verdict(_));

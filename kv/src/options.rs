@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use raftstore::transport::address::{host_of, is_address, is_unspecified};
 
-use crate::text;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct ConnectArgs {
     /// File with the password for the cluster
@@ -30,7 +28,10 @@ pub(crate) fn read_password(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::other("the file is too large; write only the password to it"));
     }
 
-    match text::without_mark(&bytes).trim_ascii_end() {
+    // A password needn't be text.
+    let (text, _, is_binary) = encoding_rs::UTF_8.decode(&bytes);
+    let binary = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    match if is_binary { binary } else { text.as_bytes() }.trim_ascii_end() {
         b"" => Err(io::Error::other("the file is empty; write the password to it")),
         password => Ok(password.to_vec()),
     }
@@ -101,6 +102,9 @@ mod tests {
             [&b"pw"[..], b"\xef\xbb\xbfpw\r\n", b"\xff\xfep\0w\0\r\0\n\0", b"\xfe\xff\0p\0w"]
         {
             assert_eq!(read(saved), Ok(b"pw".to_vec()), "{saved:?}");
+        }
+        for saved in [&b"\xe4\xff\n"[..], b"\xef\xbb\xbf\xe4\xff"] {
+            assert_eq!(read(saved), Ok(b"\xe4\xff".to_vec()), "{saved:?}");
         }
         assert!(read(b"\xef\xbb\xbf\r\n").unwrap_err().contains("empty"));
         assert!(read(&vec![b'x'; PASSWORD_BYTES_MAX + 1]).unwrap_err().contains("too large"));

@@ -49,22 +49,6 @@ pub(crate) fn is_control(c: char) -> bool {
         || matches!(c, '\u{200b}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
-/// Removes a byte order mark, and converts UTF-16 that starts with one to UTF-8.
-pub(crate) fn without_mark(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => return rest.into(),
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => return bytes.into(),
-    };
-    let (pairs, odd) = rest.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    match String::from_utf16(&units) {
-        Ok(text) if odd.is_empty() => text.into_bytes().into(),
-        _ => bytes.into(),
-    }
-}
-
 /// Parses a size. As in Redis, `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` are
 /// powers of 1024. So are `Ki` and `KiB`.
 pub(crate) fn size(text: &str) -> Result<u64, String> {

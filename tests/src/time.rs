@@ -1,9 +1,9 @@
-//! The time of a test run, and time limits on the command line.
+//! The time of a test run.
 
 #[cfg(feature = "sim")]
 use std::ops::Range;
 
-pub use raftkv_check::time::{Time, duration, ms};
+pub use raftkv_check::time::{Time, ms};
 
 /// A random number in `range`, or its start if the range is empty.
 #[cfg(feature = "sim")]

@@ -45,13 +45,14 @@ use super::output::{remark, say};
 use super::peers::Peers;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
 use super::saved::SavedSettings;
-use super::{packed, wal};
+use super::wal;
 use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
 use crate::options::{self, comes_with_volume};
 use crate::store::{KvStartError, take_over};
 
-/// Releases up to 0.5.0 kept the old `store` file under this name, which looks like a way back.
+/// A directory that was recovered before may have its former `store` file under this name, which looks
+/// like a way back.
 const OLD_IDENTITY_FILE: &str = "store.old";
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -121,9 +122,9 @@ pub(crate) enum RestoreError {
     Declined,
     #[error(transparent)]
     Backup(#[from] BlockError),
-    #[error("{file} is {what}. Unpack it first, e.g. with `{command} FILE | raftkv restore - ...`")]
-    Packed { file: String, what: &'static str, command: &'static str },
-    #[error("{0} does not begin like a backup. If it is compressed or encrypted, unpack it first")]
+    #[error(
+        "{0} does not begin like a backup. If it is compressed or encrypted, unpack it first, e.g. with `zcat FILE | raftkv restore - ...`"
+    )]
     NoBackup(String),
     #[error(transparent)]
     Start(#[from] KvStartError),
@@ -290,14 +291,9 @@ fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, RestoreError> {
     let failed = |source| BlockError::Io { file: name.clone(), source };
     let input = open_backup(file, data).map_err(failed)?;
     let is_empty = input.metadata().map_err(failed)?.len() == 0;
-    let packing = packed::recognize(&input);
 
-    // A value in a backup may look like a signature, so that only counts if the start is wrong.
     internal::load_backup(Box::new(input), name).map_err(|error| match error {
-        BlockError::Damaged { file, offset: 0, .. } if !is_empty => match packing {
-            Some((what, command)) => RestoreError::Packed { file, what, command },
-            None => RestoreError::NoBackup(file),
-        },
+        BlockError::Damaged { file, offset: 0, .. } if !is_empty => RestoreError::NoBackup(file),
         error => error.into(),
     })
 }

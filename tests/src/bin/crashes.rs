@@ -12,13 +12,12 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use harness::crashes::{self, AttackCounts};
-use harness::time::duration;
 
 /// Test the write-ahead log with power failures, flipped bits and failing system calls
 #[derive(Debug, Parser)]
 struct CrashArgs {
     /// Do not start another round after this time, e.g. 90s or 10m
-    #[arg(long, value_parser = duration, default_value = "60s")]
+    #[arg(long, value_parser = humantime::parse_duration, default_value = "60s")]
     budget: Duration,
     /// Run only the round with this seed
     #[arg(long)]

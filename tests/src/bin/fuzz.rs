@@ -16,7 +16,6 @@ use clap::Parser;
 use harness::fuzz::{FuzzCounts, LIFE, run};
 use harness::processes::build_program;
 use harness::processes::forger::{self, ForgerOptions, ForgerReport};
-use harness::time::duration;
 
 /// Send random messages to Raft servers
 #[derive(Parser)]
@@ -35,7 +34,7 @@ struct FuzzArgs {
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Do not start another group after this time, e.g. 90s or 10m
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = humantime::parse_duration)]
     budget: Option<Duration>,
 }
 

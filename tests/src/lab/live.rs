@@ -42,7 +42,7 @@ pub fn serve(listener: TcpListener, page: String) -> io::Result<Endpoint> {
 #[must_use]
 pub fn reply(path: &str, index: &str) -> Page {
     let Some(script) = path.strip_prefix(RUN) else { return Page::Html(index.to_owned()) };
-    let text = decode(script);
+    let text = percent_encoding::percent_decode_str(script).decode_utf8_lossy();
     Page::Json(run("Your run", &text).to_string())
 }
 
@@ -140,18 +140,6 @@ pub fn watch(title: &str, script: &Path) -> Result<Value, String> {
         eprintln!("lab: {source}:{}: {}", first.line, first.what);
     }
     Ok(run)
-}
-
-/// Decodes characters such as `%20`.
-fn decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let code = part.get(..2).and_then(|code| u8::from_str_radix(code, 16).ok());
-        bytes.push(code.unwrap_or(b'%'));
-        bytes.extend_from_slice(part.get(2..).unwrap_or_default().as_bytes());
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]

@@ -40,13 +40,7 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
 #[test]
 fn a_packed_backup_is_not_called_damaged() {
     let dir = TempDir::new().unwrap();
-    let tar = [&b"BZh.backup"[..], &[0; 247], b"ustar"].concat();
-    for (start, expected, code) in [
-        (&b"\x1f\x8b\x08"[..], "gzip -dc", 1),
-        (b"\x28\xb5\x2f\xfd", "zstd -dc", 1),
-        (&tar, "tar -xOf", 1),
-        (b"Salted__", "compressed or encrypted", 3),
-    ] {
+    for start in [&b"\x1f\x8b\x08"[..], b"Salted__"] {
         let content = [start, &[7; 100]].concat();
         fs::write(dir.path().join("file"), &content).unwrap();
 
@@ -59,8 +53,11 @@ fn a_packed_backup_is_not_called_damaged() {
             restore.args(["restore", input, "new", "--id", "1", "--peers", "1=127.0.0.1:1"]);
             let output = restore.current_dir(&dir).stdin(pipe).output().unwrap();
             let says = String::from_utf8_lossy(&output.stderr);
-            assert!(says.contains(expected) && !says.contains("damaged"), "{says}");
-            assert_eq!(output.status.code(), Some(code));
+            assert!(
+                says.contains("compressed or encrypted") && !says.contains("damaged"),
+                "{says}"
+            );
+            assert_eq!(output.status.code(), Some(3));
             assert!(!dir.path().join("new").exists());
         }
     }

@@ -20,15 +20,8 @@ use super::{NAME, TlsError};
 /// Reads a PEM file, and undoes what editors do to it: byte order marks, UTF-16, other line
 /// endings and indentation.
 pub fn read_pem(path: &Path) -> io::Result<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match &fs::read(path)?[..] {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        bytes => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    let bytes = fs::read(path)?;
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
 
     // If files were concatenated, a section can start in the middle of a line.
     let text = text.replace('\u{feff}', "").replace("-----BEGIN ", "\n-----BEGIN ");

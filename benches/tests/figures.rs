@@ -194,17 +194,6 @@ fn options_without_an_effect_are_reported() {
 }
 
 #[test]
-fn a_program_that_takes_no_turns_is_still_compared() {
-    let dir = tempfile::tempdir().unwrap();
-    // `sh core …` runs this.
-    write(dir.path(), "core", r"printf 'core/raft-rs/n3/p1/b1\tentries_per_s\t7\t1/s\n'");
-    let arguments =
-        "core --against raft-rs --peers sh --payload 1 --batch 1 --no-n5 --rounds 1 --secs 0";
-    let (_, table, errors) = figures(arguments, dir.path());
-    assert!(table.contains("7.00") && errors.contains("too old to alternate"), "{table}{errors}");
-}
-
-#[test]
 #[cfg(feature = "store")]
 fn options_out_of_range_are_refused_before_anything_runs() {
     let dir = tempfile::tempdir().unwrap();

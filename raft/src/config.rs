@@ -121,8 +121,8 @@ pub struct Config {
     pub read_tag: ReadTag,
     /// True if this server may have run before. With [`ReadMode::Lease`], a restarted server may
     /// have promised not to vote, so it neither votes nor campaigns for an election timeout.
-    /// A stored hard state implies this. Set it if a leader may still run 0.6.0 or earlier, which
-    /// also relies on servers that have stored nothing. It only delays a new group's first election.
+    /// A stored hard state implies this. Set it if a server may have lost that. It only delays a new
+    /// group's first election.
     pub is_restarted: bool,
     /// The number of ticks after which a disk write is considered stalled, or 0 for no limit. A
     /// stalled leader transfers its leadership if the rest of the group can commit without it. A

@@ -15,8 +15,6 @@ pub use crate::lab::live::continued::ContinuedRun;
 use crate::mutants::Mutant;
 use crate::mutants::grader::{PlantedGrader, Rejection};
 pub use crate::read_faults::{FaultyStorage, ReadFaults};
-#[cfg(all(feature = "sim", unix))]
-pub use raftkv_torture::main as torture;
 
 /// Returns the message without its numbers and data, so that failures can be grouped.
 #[cfg(feature = "sim")]

@@ -98,7 +98,6 @@ fn main() {
     if turn::is_side() {
         // SAFETY: it only takes numbers. See `begin_side` in `measure/sides.rs` for the reason.
         unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) };
-        println!("{}", turn::HELLO);
     }
     let args: Vec<String> = std::env::args().skip(1).collect();
     let what = args.first().map_or("help", |s| s.as_str());

@@ -10,8 +10,6 @@ use std::{env, io, panic};
 /// This environment variable makes a process a side.
 pub(crate) const VARIABLE: &str = "BENCH_TURNS";
 
-/// A side's first line. The programs of 0.4.0 don't print it, and can't take turns.
-pub(crate) const HELLO: &str = "turns: hello";
 pub(crate) const WANTS_TURN: &str = "turns: waiting";
 pub(crate) const DONE: &str = "turns: done";
 

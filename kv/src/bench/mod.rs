@@ -168,7 +168,7 @@ pub struct BenchOptions {
     #[arg(value_enum, default_value = "commit")]
     pub workload: Workload,
     /// Measure these stores instead of starting a cluster
-    #[arg(long, visible_alias = "address", value_name = "HOST:PORT", value_delimiter = ',',
+    #[arg(long = "address", value_name = "HOST:PORT", value_delimiter = ',',
         value_parser = crate::options::address, conflicts_with_all = ["sync", "stores", "data"])]
     pub addr: Vec<String>,
     /// Number of clients. If several are given, each is measured in turn
@@ -217,7 +217,7 @@ impl BenchOptions {
     /// Checks that the options can be combined.
     pub fn check(&self) -> Result<(), String> {
         if self.workload == Workload::Commit && !self.addr.is_empty() {
-            return Err("`commit` needs stores in this process, so it can't be used with --addr. Use `put` instead".into());
+            return Err("`commit` needs stores in this process, so it can't be used with --address. Use `put` instead".into());
         }
         if self.duration.is_zero() {
             return Err("--duration must be longer than 0".into());

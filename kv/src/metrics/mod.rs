@@ -244,7 +244,7 @@ metrics! {
     Gauge "raftkv_server_version" "Always 1. The label has the version of the program."
         label "version" |_from| env!("CARGO_PKG_VERSION");
     Gauge "raftkv_cluster_version"
-        "Version of the log and network format that all stores support. Increases once the last store has been upgraded."
+        "Version of the log and network format that all stores support. Increases after an upgrade."
         first |r| r.region.version.into();
     Gauge "raftkv_server_is_failed" "1 if the store has failed and needs to be restarted."
         |from| u8::from(from.node.is_failed);

@@ -283,14 +283,14 @@ impl Pipeline {
         let begin = self.mark();
         self.steps.push(ReplyStep::Transaction {
             steps: 0,
-            checks: watched.len() + watched.iter().filter(|it| it.token.is_some()).count(),
+            checks: 2 * watched.len(),
             names: Box::default(),
         });
         self.has_writes |= !watched.is_empty();
         for Watched { key, value, expires, token } in watched {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
-            self.ops.extend(token.map(|token| Meaning::unwritten(key, token).wrap()));
+            self.ops.push(Meaning::unwritten(key, token).wrap());
         }
         begin
     }
@@ -417,8 +417,7 @@ impl Pipeline {
         None
     }
 
-    /// Returns the error for a transaction that has exceeded a limit, and has had no effect. That's
-    /// not the case if an older cluster has executed some of its writes.
+    /// Returns the error for a transaction that has exceeded a limit, and has had no effect.
     fn why_aborted(&self, results: &[OpResult]) -> Option<String> {
         let why = results.iter().find_map(exceeded)?;
         let is_undone = !self.has_writes || results.iter().all(|it| exceeded(it).is_some());

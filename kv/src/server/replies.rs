@@ -57,8 +57,8 @@ pub(crate) struct Watched {
     /// See [`crate::Op::ExpiresAt`].
     pub(crate) expires: i64,
     /// Tells whether it was written (`watches`), whereas the rest tells whether it has
-    /// expired or was flushed. `None` while some stores are too old.
-    pub(crate) token: Option<i64>,
+    /// expired or was flushed.
+    pub(crate) token: i64,
 }
 
 impl Watched {
@@ -171,14 +171,16 @@ fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut R
     let before = to.watches.keys.len();
     let mut found = || {
         for key in keys {
-            let (value, expires) = match (results.next(), results.next()) {
-                (Some(OpResult::Value(value)), Some(OpResult::Integer(at))) => (value, at),
-                (Some(OpResult::Failed(e)), _) => return Err(format!("ERR {e}")),
+            let (value, expires, token) = match [(); 3].map(|()| results.next()) {
+                [
+                    Some(OpResult::Value(value)),
+                    Some(OpResult::Integer(at)),
+                    Some(OpResult::Integer(token)),
+                ] => (value, at, token),
+                [Some(OpResult::Failed(e)), ..] | [.., Some(OpResult::Failed(e))] => {
+                    return Err(format!("ERR {e}"));
+                }
                 _ => return Err(MISMATCH.to_owned()),
-            };
-            let token = match results.next() {
-                Some(OpResult::Integer(token)) => Some(token),
-                _ => None,
             };
             to.watches.keys.push(Watched { key: key.clone(), value, expires, token });
         }

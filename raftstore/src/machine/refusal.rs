@@ -43,7 +43,7 @@ pub fn put_refusal(out: &mut Vec<u8>, refusal: &Refusal) {
             out.push(tag::DISK_FULL);
             put_number(out, *store);
         }
-        // This is the only final refusal that older stores can decode.
+        // The format has no other final refusal.
         Refusal::Invalid(_) => put_refusal(out, &Refusal::TooLarge { bytes: 0, max: 0 }),
         // Lagging has no tag of its own. Like a timeout, it allows a retry.
         Refusal::Timeout | Refusal::Lagging => out.push(tag::TIMEOUT),

@@ -87,7 +87,7 @@ impl<M: Machine> LogWriter<'_, M> {
             return Ok(());
         }
 
-        self.timed(|wal| work.clean_up(wal, &node.claim))?;
+        self.timed(|wal| work.clean_up(wal))?;
         node.counts.log.wants_segment.store(self.wal.wants_segment(), Ordering::Relaxed);
         node.counts.log.show(&self.wal.stats());
         Ok(())

@@ -329,8 +329,6 @@ mod tests {
         expected.extend([2, 1, 4, 0, 0, 0, 0, 0, 0, 0, 2, 6, 0, 0, 0, 0, 0, 0, 0]);
         expected.extend([1, 5, 0, 0, 0, 0, 0, 0, 0, 0xac, 2]);
         expected.extend([1, 5, 0, 0, 0, 0, 0, 0, 0, 0xac, 2, 1, 3, b'a', b':', b'1']);
-        let older = Hello::decode(&mut Reader::new(&expected[9..]));
-        assert_eq!(older, Ok(Hello { others: [].into(), ..hello() }));
         expected.extend([1, 3, 3, b'c', b':', b'1']);
         assert_eq!(out[FRAME_HEADER_BYTES..], expected);
         out.clear();

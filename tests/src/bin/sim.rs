@@ -24,7 +24,6 @@ use clap::Parser;
 use harness::chaos::{self, Cuts, FailedSeed, Injected, SeedReport};
 use harness::internal::{REPAIR_SEEDS, failure_kind, shrink};
 use harness::linearizability::{self, lists};
-use harness::time::duration;
 
 /// Simulate clusters with random faults, one per seed
 #[derive(Debug, Parser)]
@@ -48,7 +47,7 @@ struct SimArgs {
     #[arg(long, conflicts_with_all = ["seeds", "first"])]
     seed: Option<u64>,
     /// Do not start another seed after this time, e.g. 90s or 10m
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = humantime::parse_duration)]
     budget: Option<Duration>,
     /// Number of seeds to run in parallel [default: number of CPUs]
     #[arg(long)]
@@ -69,7 +68,7 @@ struct SimArgs {
     #[arg(long, value_name = "FILE", requires = "seed")]
     page: Option<PathBuf>,
     /// How long to spend on minimizing a failure, or 0s to skip this
-    #[arg(long, value_parser = duration, default_value = "30s")]
+    #[arg(long, value_parser = humantime::parse_duration, default_value = "30s")]
     shrink: Duration,
     #[command(flatten)]
     less: Less,
@@ -364,8 +363,8 @@ const KINDS: [&str; 42] = [
 ];
 
 /// What must also occur in the seeds with regions.
-const REGION_KINDS: [&str; 5] =
-    ["backup complete", "region merged", "region split", "replica dropped", "store upgraded"];
+const REGION_KINDS: [&str; 4] =
+    ["backup complete", "region merged", "region split", "replica dropped"];
 
 /// The same for the seeds with repairs, which have no other faults.
 const REPAIR_KINDS: [&str; 15] = [

@@ -1,6 +1,6 @@
 //! Faults of what the services of the stores depend on: wall clocks and memory.
 
-use raftstore::{RegionId, StoreId, VERSION};
+use raftstore::{RegionId, StoreId};
 
 use crate::cluster::{ClusterBackend as _, SimCluster};
 
@@ -58,10 +58,8 @@ impl ResourcePlan {
     }
 
     fn set_clock(&self, sim: &mut SimCluster, rng: &mut fastrand::Rng) -> Option<&'static str> {
-        // Among stores of earlier versions, the leader's clock decides.
         let stores = sim.stores();
-        let statuses = stores.iter().filter_map(|id| sim.status(*id, RegionId::FIRST));
-        let region = statuses.map(|it| it.region).find(|region| region.version == VERSION)?;
+        let region = stores.iter().find_map(|id| sim.status(*id, RegionId::FIRST))?.region;
 
         let wrong = sim.world().wrong_clocks();
         let has_room = self.may_outvote || 2 * (wrong.len() + 1) < region.conf.voters.len();

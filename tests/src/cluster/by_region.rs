@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kv_db::service::{KvService, RegionInfo};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request, Response};
-use raftstore::{Region, RegionId, StoreChange, StoreId, VERSION};
+use raftstore::{Region, RegionId, StoreChange, StoreId};
 
 use super::{Cluster, ClusterBackend, Named};
 use crate::filter::name_stores;
@@ -293,16 +293,13 @@ impl Cluster {
     fn command(&mut self, call: impl Fn(&KvService, KvCallback) + Clone + 'static) -> Answer {
         let deadline = self.now().saturating_add(self.patience.must);
         loop {
-            // A new cluster rejects these commands until it has heard each store's version.
-            let first = self.back.status(self.hint, RegionId::FIRST);
-            let is_upgraded = first.is_some_and(|first| first.region.version >= VERSION);
             let (callback, answer) = KvCallback::pair();
             self.back.command(self.hint, call.clone(), callback);
 
             match self.answer_within(&answer, self.patience.request) {
                 // This store's directory may lag.
                 Err(why @ Error::Rejected(_))
-                    if is_upgraded && self.leader_of(RegionId::FIRST) == Some(self.hint) =>
+                    if self.leader_of(RegionId::FIRST) == Some(self.hint) =>
                 {
                     return Err(why);
                 }

@@ -142,9 +142,11 @@ fn a_follower_whose_disk_hangs_disturbs_nobody() {
 /// On every disk, a sync takes two election timeouts.
 #[test]
 fn equally_slow_disks_elect_a_leader_and_keep_it() {
-    for seed in 0..4 {
+    for seed in 0..20 {
         let sync = ms(2 * ELECTION)..ms(2 * ELECTION + 20);
-        let mut cluster = Cluster::simulated(SimOptions { sync, ..SimOptions::new(3, seed) });
+        // State checks shift the stores' syncs against each other, so that the leader can seem slower.
+        let options = SimOptions { sync, state_check_ticks: 1 << 30, ..SimOptions::new(3, seed) };
+        let mut cluster = Cluster::simulated(options);
         cluster.must_put("k", "1");
         assert_eq!(write_for(&mut cluster, 3000).len(), 1, "seed {seed}");
     }

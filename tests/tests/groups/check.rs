@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::cluster::Cluster;
 use harness::filter::MessageKind;
+use kv_db::Cf;
 use kv_db::internal::{disk_probe, is_admin};
-use kv_db::{Cf, Op, Request};
 use raft::{Entries, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::{Command, CommandKind};
 use raftstore::store::RegionStatus;
 use raftstore::wal::LogReadError;
-use raftstore::{RegionId, StoreChange, StoreId, VERSION};
+use raftstore::{RegionId, StoreId};
 
 use super::load::{CommandFate, Pace, RegionClient, RegionLoad, number_of};
 
@@ -59,12 +59,8 @@ fn written(cluster: &Cluster, store: StoreId, region: RegionId) -> Option<Entrie
 /// The numbers of all writes in `entries`. They must be in order, and each one must match a
 /// write that was sent.
 fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> {
-    // The stores write these to the first region by themselves. The second takes a slow disk.
-    let change = StoreChange::Version(VERSION).encode().into();
-    let upgrade = Request::from(Op::ChangeStores { change }).encode().expect("it is short");
-    let own = [&upgrade[..], &disk_probe()[..]].map(<[u8]>::to_vec);
-    // They also write an admin command if the machine's clock jumps.
-    let is_own = |body: &[u8]| is_admin(body) || own.iter().any(|it| it == body);
+    // The stores write these by themselves. The probe takes a slow disk.
+    let is_own = |body: &[u8]| is_admin(body) || *body == disk_probe()[..];
 
     let mut numbers = Vec::new();
     for entry in entries.iter() {

@@ -162,6 +162,8 @@ fn simulated(seed: u64, direct_logs: bool) -> Cluster {
         // A hundred groups send a hundred times as many heartbeats.
         heartbeat_ticks: 10,
         election_ticks: 50,
+        // A state check would write to idle groups.
+        state_check_ticks: 1 << 30,
         log_gc_count_limit: 16,
         compact_entries: 8,
         segment_bytes: 32 << 10,

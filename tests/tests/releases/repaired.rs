@@ -11,7 +11,6 @@
 
 use std::fs;
 
-use harness::processes::{LONG, wait_for};
 use raftstore::StoreId;
 use raftstore::identity::ClusterId;
 
@@ -39,7 +38,7 @@ fn a_repaired_cluster_keeps_its_data_and_renames_its_logs() {
             assert_eq!(ask(store, "DBSIZE"), "12");
         }
 
-        wait_for("the new names", LONG, || survivors.iter().all(is_renamed).then_some(())).unwrap();
+        assert!(survivors.iter().all(is_renamed));
         assert_eq!(ask(&running[0], &format!("SET h:before {new}")), "OK");
         running.iter().for_each(|store| store.stop().unwrap());
     }

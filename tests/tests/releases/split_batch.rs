@@ -18,6 +18,10 @@ fn open(disk: &SimDisk, segment_bytes: u64) -> Result<(Wal, Recovered), WalError
     Wal::open(disk.mount(), claim.identity(), WalOptions { segment_bytes })
 }
 
+fn old_name(segment: u64) -> String {
+    segment_name(segment).replace(".seg", ".log")
+}
+
 fn inspect(disk: &SimDisk) -> Recovered {
     let identity = StoreFile::read(&*disk.mount()).unwrap().unwrap().identity();
     Inspection::open(&*disk.mount(), &identity).unwrap().verdict().unwrap().recovered
@@ -68,7 +72,7 @@ fn a_batch_with_a_torn_or_missing_part_has_no_effect() {
     let (name, records) = last_segment(&disk);
     disk.damage(&name, |bytes| bytes[records[0].offset + 512..].fill(0));
 
-    for segment in (2..=5).rev().map(segment_name) {
+    for segment in (2..=5).rev().map(old_name) {
         assert_eq!(inspect(&disk).torn.unwrap().file, segment);
         survives_crashes(&disk, 1, 2);
         disk.mount().remove(&segment).unwrap();
@@ -78,7 +82,7 @@ fn a_batch_with_a_torn_or_missing_part_has_no_effect() {
 
 #[test]
 fn damage_to_any_durable_part_is_reported() {
-    for segment in (2..=5).map(segment_name) {
+    for segment in (2..=5).map(old_name) {
         let disk = simulated(FIXTURE);
         disk.damage(&segment, |bytes| bytes[1000] ^= 1);
         let error = open(&disk, 32 << 10).unwrap_err();
@@ -105,7 +109,7 @@ fn recycled_segments_are_deleted() {
     let disk = simulated(FIXTURE);
     let names = ["wal-recycled.log", "wal-recycled-8.log"];
     for name in names {
-        raftstore::disk::replace(&*disk.mount(), name, &disk.content(&segment_name(1)).unwrap())
+        raftstore::disk::replace(&*disk.mount(), name, &disk.content(&old_name(1)).unwrap())
             .unwrap();
     }
 

@@ -36,7 +36,7 @@ fn a_split_cluster_is_measured_and_verified() {
         );
     }
 
-    for args in [&["--regions", "0"][..], &["put", "--regions", "2", "--addr", "127.0.0.1:1"]] {
+    for args in [&["--regions", "0"][..], &["put", "--regions", "2", "--address", "127.0.0.1:1"]] {
         let (code, _, errors) = bench(dir.path(), args);
         assert!(code == Some(2) && errors.contains("--regions"), "{errors}");
     }
@@ -124,7 +124,7 @@ fn a_missed_rate_is_named_and_a_bad_path_is_refused_first() {
     assert!(table.contains("RATE MISSED") && !table.contains(" 0 ns"), "{table}");
 
     // A run would complain about the address instead.
-    let args = ["put", "--addr", "127.0.0.1:1", "--json", "a.json", "--html", "missing/a.html"];
+    let args = ["put", "--address", "127.0.0.1:1", "--json", "a.json", "--html", "missing/a.html"];
     let (code, _, errors) = bench(dir.path(), &args);
     assert!(code == Some(1) && errors.contains("missing/a.html"), "{errors}");
     assert!(!dir.path().join("a.json").exists());
@@ -137,7 +137,7 @@ fn running_stores_are_measured_and_cleaned_up() {
     let cluster = cluster.unwrap();
     let address = cluster.address().to_string();
     let (code, table, errors) =
-        bench(dir.path(), &["get", "--addr", &address, "--clients", "3", "--batch", "4"]);
+        bench(dir.path(), &["get", "--address", &address, "--clients", "3", "--batch", "4"]);
     assert_eq!(code, Some(0), "{errors}");
     assert!(table.contains(&format!("the stores at {address}, synced")), "{table}");
     assert!(table.contains("192 acknowledged writes on 192 keys: none is missing"), "{table}");
@@ -184,7 +184,7 @@ fn an_interrupted_run_leaves_no_keys() {
 
     // During the load, and while it fills the keys.
     for keys in ["2", "1000000"] {
-        let args = ["put", "--addr", &cluster.address().to_string(), "--keys", keys];
+        let args = ["put", "--address", &cluster.address().to_string(), "--keys", keys];
         interrupt(start_bench(dir.path(), &args, &mut has_keys));
         assert!(!has_keys());
     }
@@ -244,7 +244,7 @@ fn a_lost_write_exits_with_4() {
     let dir = TempDir::new().unwrap();
     let address = forgetful_store();
     // This server can't handle line breaks in values.
-    let args = ["put", "--addr", &address, "--clients", "2", "--payload", "16"];
+    let args = ["put", "--address", &address, "--clients", "2", "--payload", "16"];
     let (code, table, errors) = bench(dir.path(), &args);
     assert_eq!(code, Some(4), "{errors}");
     assert!(table.contains(" keys LOST an acknowledged write"), "{table}");
@@ -269,7 +269,7 @@ fn a_failed_connection_exits_with_1() {
     let dir = TempDir::new().unwrap();
     let ports = Ports::reserve().unwrap();
     let address = format!("127.0.0.1:{}", ports.at(0));
-    let (code, _, errors) = bench(dir.path(), &["put", "--addr", &address]);
+    let (code, _, errors) = bench(dir.path(), &["put", "--address", &address]);
     assert_eq!(code, Some(1));
     assert!(errors.contains(&format!("the connection to {address} failed")), "{errors}");
 }

@@ -44,8 +44,12 @@ fn the_program_survives_the_torture_of_any_store() {
 fn torture_accounts_for_every_test() {
     let start = format!("'{PROGRAM}' --port {{port}} --data {{dir}}/data --stores 1");
     let torture = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_torture"));
-        command.args(["--start", &start]).args(args).output().unwrap()
+        let mut command = Command::new(env!("CARGO"));
+        command
+            .args(["run", "--quiet", "-p", "raftkv-torture", "--", "--start", &start])
+            .args(args)
+            .output()
+            .unwrap()
     };
 
     for (name, hint) in [("Basic", "Concurrent2B"), ("OnePartition2B", "network partitions")] {

@@ -86,7 +86,7 @@ fn tools_and_sentinel_work_with_a_password_and_tls() {
     let mut client = kv::Client::new(link.with_tls(&tls).unwrap());
     wait_for("a write", LONG, || client.put("k", "v").ok()).unwrap();
 
-    let bench = ["bench", "put", "--addr", &address, "--clients", "2", "--payload", "100000"];
+    let bench = ["bench", "put", "--address", &address, "--clients", "2", "--payload", "100000"];
     let bench = [&bench[..], &["--duration", "0.2", "--warm-up", "0"]].concat();
     let backup = path("backup");
     for tool in

@@ -48,7 +48,7 @@
 //!
 //! | file | what's in it |
 //! |---|---|
-//! | `suite` | the program `torture`, and its tests by name |
+//! | `suite` | the program `raftkv-torture`, and its tests by name |
 //! | `schedule` | which faults strike, and when |
 //! | `workload` | the clients |
 //! | `journal` | their calls, and the checks on these |

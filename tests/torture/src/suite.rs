@@ -1,4 +1,4 @@
-//! The program `torture`: its options, its tests by name, and its verdicts.
+//! The program `raftkv-torture`: its options, its tests by name, and its verdicts.
 
 use std::fs;
 use std::path::Path;
@@ -128,7 +128,7 @@ enum TestVerdict {
     Skipped(String),
 }
 
-/// Runs the program `torture`.
+/// Runs the program `raftkv-torture`.
 pub fn main() -> ExitCode {
     let args = TortureArgs::parse();
     let nodes = args.nodes.map_or(if args.maelstrom.is_some() { 3 } else { 1 }, usize::from);

@@ -7,8 +7,8 @@
 //! number). It then returns [`OpResult::Failed`], and the rest of the request is still executed. As
 //! with `MULTI` in Redis, there is no rollback. But if the request itself is invalid, or contains a
 //! key from another region, none of its operations are executed. A request with writes has no effect
-//! either if its results don't fit into a response, unless it is [partial](Request::partial) or the
-//! cluster's version is below 4. All of its operations then fail with the same error.
+//! either if its results don't fit into a response, unless it is [partial](Request::partial).
+//! All of its operations then fail with the same error.
 //!
 //! | limit | why |
 //! |---|---|

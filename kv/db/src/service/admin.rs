@@ -28,8 +28,7 @@ impl KvService {
         regions
     }
 
-    /// Returns all stores, ordered by id. There are none while the stores send no beats, because
-    /// some are too old and there is only one region.
+    /// Returns all stores, ordered by id.
     #[must_use]
     pub fn stores(&self) -> Vec<StoreHealth> {
         self.placement.stores()

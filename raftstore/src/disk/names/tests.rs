@@ -135,7 +135,7 @@ fn neither_a_half_restored_log_opens_nor_one_that_was_left_behind() {
     scene.sh(&format!("cd data; rm z {0}; mkdir {0}", segment_name(1)));
     assert_eq!(scene.disk.restore().expect_err("blocked").kind(), ErrorKind::IsADirectory);
     assert_eq!(scene.content("z"), b"last");
-    scene.sh("rmdir data/wal-0*.log; cp -R data half");
+    scene.sh("rmdir data/wal-0*.seg; cp -R data half");
     assert_refused(scene.outside("half"));
 
     scene.disk.restore().expect("there is room");

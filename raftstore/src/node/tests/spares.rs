@@ -10,7 +10,7 @@ fn an_idle_store_gives_spare_files_back() {
     let spares = || disk.list().expect("lists").iter().filter(|it| it.contains("spare")).count();
     let claim = Claim::new(disk.clone(), id, ClusterId(1), &STORES).expect("free");
     for number in 2..=13 {
-        let name = format!("wal-spare-{number}.log");
+        let name = format!("wal-spare-{number}.seg");
         disk.create_log(&name, SEGMENT_BYTES, &|_| true).expect("there is space");
     }
 

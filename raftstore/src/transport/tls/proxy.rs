@@ -68,9 +68,3 @@ fn relay(outside: &MaybeTlsStream, inside: &UnixStream) -> io::Result<()> {
         copied
     })
 }
-
-/// Part of the released interface, although there is nothing to clean up.
-#[doc(hidden)]
-impl Drop for Tls {
-    fn drop(&mut self) {}
-}

@@ -34,7 +34,7 @@ use kv_db::internal::{Fate, Findings, Progress, awaits_merge, locked_shares};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request};
 use raft::RoleKind;
 use raftstore::store::RegionStatus;
-use raftstore::{Machine, Region, RegionId, StoreChange, StoreId, VERSION};
+use raftstore::{Machine, Region, RegionId, StoreChange, StoreId};
 
 use self::history::{Call, numbers};
 use super::faults::ChaosPlan;
@@ -167,11 +167,6 @@ impl LossRun<'_> {
         // With four voters, two can be lost without being a majority.
         let replicas = self.rng.u64(3..=4).min(self.run.plan.options.stores);
         self.run.cluster.change_stores(&StoreChange::Replicas(replicas));
-        self.run.cluster.wait_for("the version", |cluster| {
-            let has_it =
-                |store| cluster.status(store).is_some_and(|it| it.region.version == VERSION);
-            cluster.stores().into_iter().all(has_it).then_some(())
-        });
         self.copies = self.images();
 
         let is_aimed = self.run.plan.seed >= aimed::AIMED_SEEDS;

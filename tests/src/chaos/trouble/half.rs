@@ -1,6 +1,6 @@
 //! Episodes in which nothing is simply dead: links, stores and clients that only half work.
 //!
-//! One of them comes last, unless a store is still of an earlier version.
+//! One of them comes last.
 //!
 //! | episode | what must hold as well |
 //! |---|---|

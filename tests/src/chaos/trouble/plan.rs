@@ -79,7 +79,7 @@ pub(in crate::chaos) struct TroublePlan {
     pub(super) rests_first: bool,
     /// Each with its own seed.
     pub(super) episodes: Vec<(Episode, u64)>,
-    /// One more at the end, unless some store is still too old to cope with it.
+    /// One more at the end.
     pub(super) half_broken: (HalfBroken, u64),
 }
 

@@ -506,7 +506,7 @@ mod tests {
     #[test]
     fn a_tail_that_could_be_torn_is_not_damaged() {
         let disk = log(7, 3);
-        let file = "wal-0000000001.log";
+        let file = "wal-0000000001.seg";
         let content = disk.content(file).expect("the only segment");
         let (records, end) = records(&content).expect("it was written");
         let at = |part: &Range<usize>| (file.to_owned(), part.clone());

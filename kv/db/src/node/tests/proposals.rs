@@ -61,8 +61,8 @@ fn raw_bytes_that_would_stop_the_store_are_refused() {
 
 #[test]
 fn a_version_that_another_store_lacks_is_refused() {
-    let stores = cluster([VERSION, VERSION - 1], &Network::new());
-    until(|| matches!(execute(&stores[0].0, raise_to(VERSION)), Err(Error::Rejected(_))));
+    let stores = cluster([VERSION + 1, VERSION], &Network::new());
+    until(|| matches!(execute(&stores[0].0, raise_to(VERSION + 1)), Err(Error::Rejected(_))));
     stores.iter().for_each(|(node, _)| node.stop().expect("it is healthy"));
 }
 

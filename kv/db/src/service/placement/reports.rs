@@ -67,7 +67,7 @@ pub struct StoreHealth {
     /// It has no zone, although other stores do.
     pub lacks_zone: bool,
     pub trouble: Option<Trouble>,
-    /// The memory that it uses, and its limit. `None` if it is silent, or too old to tell.
+    /// The memory that it uses, and its limit. `None` if it is silent, or has yet to measure it.
     pub memory: Option<(u64, u64)>,
     /// The entries that it lacks in regions other than the first.
     pub behind: u64,

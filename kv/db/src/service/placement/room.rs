@@ -69,7 +69,7 @@ impl Placement {
             .is_ok()
     }
 
-    /// The same for a move, which a leader of an earlier release wouldn't check.
+    /// The same for a move.
     pub(crate) fn check_move(&self, region: RegionId, to: &[StoreId]) -> Result<(), Error> {
         self.with_room(region, |all, in_flight, overview, row| {
             let is_retry = in_flight.iter().any(|(_, change)| {

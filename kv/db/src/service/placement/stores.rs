@@ -153,7 +153,7 @@ impl Store {
         self.can_lead && self.trouble.is_none() && !self.is_lost()
     }
 
-    /// A store of an earlier version only says whether it is full.
+    /// A store can be full although the memory that it reports is below its limit.
     fn at_least_limit_if_full(&self, memory: u64) -> u64 {
         let is_full = self.trouble == Some(Trouble::MemoryFull);
         if is_full { memory.max(self.memory_max) } else { memory }

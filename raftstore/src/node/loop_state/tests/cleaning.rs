@@ -33,7 +33,7 @@ impl Scene {
         let mut work = self.begin()?;
         let before = self.wal.stats().segments_dropped;
         if work.cleans_up {
-            work.clean_up(&mut self.wal, &self.state.claim).unwrap();
+            work.clean_up(&mut self.wal).unwrap();
         }
         self.end(work);
         Some(self.wal.stats().segments_dropped - before)

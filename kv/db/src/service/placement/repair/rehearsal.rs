@@ -153,8 +153,8 @@ impl<'a> Rehearsal<'a> {
         from_start.copied().take_while(|key| region.contains(key))
     }
 
-    /// Returns whether a copy has split off a region that the directory lacks. Up to 0.7.0, a store
-    /// doesn't list the data of such a region, which would be deleted.
+    /// Returns whether a copy has split off a region that the directory lacks. If no survivor lists
+    /// the data of such a region, it would be deleted.
     fn has_unknown_child(&self) -> bool {
         // A region without an end has merged all of its children back.
         let parents = self.copies.iter().filter(|it| !it.report.region.end_key.is_empty());
@@ -183,7 +183,7 @@ fn report(directory: &mut Directory, copy: &Replica) {
         return;
     }
 
-    // A store that runs 0.4.0 names no child.
+    // An unopened copy names no child.
     let reserved = directory.reservation_of(region.id).map(|row| &row.region);
     let adjacent = reserved.filter(|it| it.start_key == region.end_key).map(|it| it.id);
     let last_child = copy.last_child.or(adjacent).unwrap_or(RegionId(0));

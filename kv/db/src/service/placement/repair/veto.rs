@@ -50,7 +50,7 @@ pub(super) enum Veto {
          store {0}; start that one, or name it too if it is lost"
     )]
     Missed(StoreId, StoreId),
-    #[error("store {0} is still applying its log; repeat this in a moment")]
+    #[error("store {0} is still starting; repeat this in a moment")]
     Starting(StoreId),
 }
 

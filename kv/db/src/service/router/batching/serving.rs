@@ -7,6 +7,7 @@ use raftstore::{Refusal, RegionId};
 
 use super::batcher::{Batch, BatchId, Member};
 use super::sharing::{Sharing, divide};
+use crate::command::body::Body;
 use crate::command::{Op, Request, Response};
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
@@ -22,7 +23,7 @@ impl Router {
     pub(crate) fn serve_for_batch(self: &Arc<Self>, body: &Bytes, callback: KvCallback) {
         let Some(callback) = self.leader.pass_fences(body, callback) else { return };
         let decode = |(request, deadline)| Ok((Request::decode(&request)?, deadline));
-        let (request, deadline) = match self.delegated(body).and_then(decode) {
+        let (request, deadline) = match self.delegated(Body::ForBatch, body).and_then(decode) {
             Ok(decoded) => decoded,
             Err(why) => return callback.answer(Err(invalid(why))),
         };

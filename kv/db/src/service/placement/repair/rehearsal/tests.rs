@@ -28,8 +28,8 @@ struct Cluster<'a> {
     /// The latest one. The survivors catch up with it once the first region runs.
     directory: Directory,
     first: State,
-    /// The survivors run 0.7.0, and only report what they have opened.
-    is_old: bool,
+    /// The survivors only report what they have opened.
+    hides_unopened: bool,
 }
 
 fn survives(store: StoreId) -> bool {
@@ -86,7 +86,7 @@ impl Cluster<'_> {
                 replicas.push(replica(&State { index: 0, ..empty }, true));
             }
         }
-        replicas.retain(|it| it.is_open || !self.is_old);
+        replicas.retain(|it| it.is_open || !self.hides_unopened);
         replicas
     }
 
@@ -238,7 +238,7 @@ fn repair_all(known: &[Event], later: &[Event], is_alone: bool, tally: &mut [u64
             survivors: pair.map(Clone::clone),
             directory,
             first,
-            is_old: is_alone,
+            hides_unopened: is_alone,
         };
 
         // The lost stores have committed nothing alone where the survivors are a majority.

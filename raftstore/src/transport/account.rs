@@ -71,8 +71,6 @@ fn is_same_machine(other: IpAddr, own: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpStream;
-
     use super::*;
 
     #[test]
@@ -88,6 +86,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn only_an_open_socket_has_an_owner() {
+        use std::net::TcpStream;
+
         check_support().unwrap();
         // Not every machine has IPv6.
         let ends = [

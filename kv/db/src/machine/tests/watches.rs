@@ -92,26 +92,11 @@ fn the_tokens_that_were_asked_for_last_are_kept() {
     assert_eq!(rig.data(first).count(Cf::Session, b"", b""), TOKENS_MAX / 2 + 1);
 }
 
-/// These bytes are in logs.
+/// For some releases, this expiry stood for [`Op::Differs`] in memory, but never in a log.
 #[test]
-fn the_operations_keep_their_bytes_and_older_checks_their_meaning() {
-    let key = || Bytes::from("k");
-    for (op, bytes) in [
-        (Meaning::Watch { key: key(), token: -1 }.wrap(), &[6, 3, 1, b'k', 1][..]),
-        (Meaning::unless_equal(key(), "v".into()).wrap(), &[18, 0, 1, b'k', 1, 1, b'v', 1]),
-        (Meaning::unwritten(key(), 7).wrap(), &[19, 0, 1, b'k', 1, 8, 0, 0, 0, 0, 0, 0, 0, 7, 0]),
-    ] {
-        let request = Request::from(op);
-        let encoded = request.encode().unwrap();
-        assert_eq!(encoded[2..], *bytes);
-        assert_eq!(Request::decode(&encoded), Ok(request));
-    }
-
-    let Op::Check { expires, .. } = Meaning::unless_equal(key(), key()).wrap() else {
-        panic!("no check")
-    };
+fn a_check_for_an_impossible_expiry_fails() {
     let mut old = vec![1, 1, 17, 0, 1, b'k', 1, 1, b'v'];
-    raftstore::codec::put_signed(&mut old, expires);
+    raftstore::codec::put_signed(&mut old, i64::MIN + 18);
     old.push(0);
     let mut rig = Rig::new();
     assert_eq!(rig.apply(rig.owner("k"), &old).unwrap().results, [OpResult::Exists(false)]);

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use kv_db::internal::arguments::Failure;
 use kv_db::internal::reply::Shape;
 use kv_db::internal::table::{Effect, Translate};
-use kv_db::internal::{self, Meaning, Mode, Script, exceeded, is_range, op_bytes, returns_old};
+use kv_db::internal::{self, Mode, Script, returns_old};
 
 use self::parts::Parts;
 use crate::Program;
@@ -174,11 +174,11 @@ impl Pipeline {
         let mut is_write = false;
         for op in &self.ops[before..] {
             is_write |= !op.is_read_only();
-            self.has_ranges |= is_range(op);
-            self.bytes += op_bytes(op);
-            self.checks += usize::from(matches!(op, Op::Check { .. }));
+            self.has_ranges |= op.is_range();
+            self.bytes += op.bytes();
+            self.checks += usize::from(op.is_check());
             self.values += match op {
-                Op::Scan { .. } => VALUES_ALWAYS_FIT,
+                Op::Scan { .. } | Op::Keys { .. } => VALUES_ALWAYS_FIT,
                 op => usize::from(matches!(op, Op::Get { .. }) || returns_old(op)),
             };
         }
@@ -238,7 +238,7 @@ impl Pipeline {
 
     /// Returns true if scripts are combined with ranges, whose keys can't be checked at a commit.
     pub(crate) fn has_scripts_and_ranges(&self) -> bool {
-        self.has_scripts && self.ops.iter().any(is_range)
+        self.has_scripts && self.ops.iter().any(Op::is_range)
     }
 
     /// Makes the batch part of a session, so that it's only executed once. It must still be empty.
@@ -290,7 +290,7 @@ impl Pipeline {
         for Watched { key, value, expires, token } in watched {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
-            self.ops.push(Meaning::unwritten(key, token).wrap());
+            self.ops.push(Op::unwritten(key, token));
         }
         begin
     }
@@ -304,9 +304,7 @@ impl Pipeline {
         *steps = count;
         **names = new_names;
         for (at, op) in self.ops.iter_mut().enumerate().skip(begin.ops).take(*checks) {
-            if let Op::Check { dependent, .. } = op {
-                *dependent = (end - at - 1) as u32;
-            }
+            op.set_dependent((end - at - 1) as u32);
         }
     }
 
@@ -332,7 +330,7 @@ impl Pipeline {
             Request { ops, session, time: 0, partial: may_be_full && self.has_writes };
         // Outside of a transaction, a range doesn't have to be read at one moment.
         if self.has_ranges && !is_whole && !self.has_writes {
-            internal::allow_survey(&mut request);
+            request.allow_survey();
         }
         request
     }
@@ -419,8 +417,8 @@ impl Pipeline {
 
     /// Returns the error for a transaction that has exceeded a limit, and has had no effect.
     fn why_aborted(&self, results: &[OpResult]) -> Option<String> {
-        let why = results.iter().find_map(exceeded)?;
-        let is_undone = !self.has_writes || results.iter().all(|it| exceeded(it).is_some());
+        let why = results.iter().find_map(OpResult::exceeded)?;
+        let is_undone = !self.has_writes || results.iter().all(|it| it.exceeded().is_some());
         is_undone.then(|| match why {
             OpError::ResponseTooLarge if self.has_scripts => SCRIPTS_AT_LIMIT.to_owned(),
             OpError::ResponseTooLarge => REPLIES_TOO_LARGE.to_owned(),
@@ -431,7 +429,7 @@ impl Pipeline {
     /// Returns true if the command has failed at a limit that it shares with earlier ones. It should
     /// then be retried.
     fn can_be_split_at(&self, done: usize, results: &[OpResult]) -> bool {
-        done < self.ops.len() && results.iter().any(|result| exceeded(result).is_some())
+        done < self.ops.len() && results.iter().any(|result| result.exceeded().is_some())
     }
 
     fn write_error(&self, error: &Error, to: &mut ReplyContext<'_>) {

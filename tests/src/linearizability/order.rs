@@ -128,7 +128,7 @@ impl Pass<'_> {
 }
 
 fn writes(request: &Request) -> impl Iterator<Item = &Op> {
-    request.ops.iter().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }))
+    request.ops.iter().filter(|op| !op.is_read_only() && !op.is_check())
 }
 
 /// Returns calls, last to first, whose answers fit and whose writes are those of a batch.

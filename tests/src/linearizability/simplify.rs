@@ -89,6 +89,13 @@ fn steps(ops: &[Op], results: Option<&[OpResult]>, has_expiry: bool) -> Vec<Step
             (Op::Check { dependent, .. }, Some(OpResult::Exists(false))) if has_expiry => {
                 skipped = *dependent;
             }
+            // A store may drop tokens at any time, so neither result can be judged.
+            (Op::Unwritten { dependent, .. }, Some(OpResult::Exists(false))) => {
+                skipped = *dependent;
+            }
+            (Op::Watch { token, .. }, Some(OpResult::Integer(_))) => {
+                steps.push((op.clone(), Some(OpResult::Integer(*token))));
+            }
             // Its conditions may not have been met, so the key can still disappear.
             (Op::Expire { expiry: Expiry::Never, .. }, None) => {}
             (Op::Expire { key, expiry, .. }, result) => {

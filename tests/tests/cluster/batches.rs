@@ -7,7 +7,7 @@ use harness::cluster::Cluster;
 use harness::filter::{Drop, Which};
 use harness::sim::{Time, ms};
 use kv_db::command::VALUE_BYTES_MAX;
-use kv_db::internal::{Meaning, program};
+use kv_db::internal::program;
 use kv_db::service::KvService;
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpError, OpResult, Request};
 use raftstore::{RegionId, StoreId};
@@ -187,7 +187,7 @@ fn overload_makes_requests_wait_for_longer_than_their_timeout() {
 fn watch(keys: &[&'static str], token: i64) -> Request {
     let ops = |&key: &&'static str| {
         let expiry = Op::ExpiresAt { key: key.into(), remaining: false };
-        [Op::get(key), expiry, Meaning::Watch { key: key.into(), token }.wrap()]
+        [Op::get(key), expiry, Op::Watch { key: key.into(), token }]
     };
     Request::new(keys.iter().flat_map(ops).collect())
 }
@@ -196,7 +196,7 @@ fn watch(keys: &[&'static str], token: i64) -> Request {
 fn checks(cluster: &mut Cluster, keys: &[&'static str]) -> Request {
     let results = cluster.route_within(S2, watch(keys, 1), TIMEOUT).expect("it succeeds").results;
     let check = |(&key, results): (&&'static str, &[OpResult])| match results[2] {
-        OpResult::Integer(token) => Meaning::unwritten(key.into(), token).wrap(),
+        OpResult::Integer(token) => Op::unwritten(key, token),
         _ => panic!("{results:?}"),
     };
     Request::new(keys.iter().zip(results.chunks(3)).map(check).collect())

@@ -47,7 +47,6 @@ pub(crate) mod body;
 pub(crate) mod checked;
 pub mod encoding;
 pub mod limits;
-pub(crate) mod meaning;
 pub(crate) mod pattern;
 pub(crate) mod remedy;
 pub(crate) mod results;
@@ -220,6 +219,16 @@ pub enum Op<B = Bytes> {
         expires: i64,
         dependent: u32,
     },
+    /// Like [`Op::Check`], but requires that the key has another value (`IFNE`).
+    Differs { key: B, value: Option<B>, dependent: u32 },
+    /// Gives a key this random token unless it has one, and returns its token ([`OpResult::Integer`]).
+    /// The next write to the key removes it. Tokens are rows of [`Cf::Session`].
+    Watch { key: B, token: i64 },
+    /// Like [`Op::Check`], but requires that the key still has this token, in big endian.
+    Unwritten { key: B, token: Option<B>, dependent: u32 },
+    /// Returns all keys of the default column family that match a pattern ([`OpResult::Pairs`]), or
+    /// fails if they don't fit into the response.
+    Keys { pattern: B },
     /// Deletes all keys in the default column family and returns
     /// their number ([`OpResult::Count`]).
     DeleteAll,
@@ -272,6 +281,17 @@ impl Op {
     pub fn count() -> Op {
         Op::Count { cf: Cf::Default, start: Bytes::new(), end: Bytes::new() }
     }
+
+    /// Skips the next operation if the key has this value.
+    pub(crate) fn unless_equal(key: Bytes, value: Bytes) -> Op {
+        Op::Differs { key, value: Some(value), dependent: 1 }
+    }
+
+    /// Checks that the key hasn't been written since an [`Op::Watch`] has returned `token`.
+    pub fn unwritten(key: impl Into<Bytes>, token: i64) -> Op {
+        let token = Some(Bytes::copy_from_slice(&token.to_be_bytes()));
+        Op::Unwritten { key: key.into(), token, dependent: 0 }
+    }
 }
 
 impl<B> Op<B> {
@@ -283,6 +303,7 @@ impl<B> Op<B> {
             | Op::Exists { .. }
             | Op::Length { .. }
             | Op::Scan { .. }
+            | Op::Keys { .. }
             | Op::Count { .. }
             | Op::ExpiresAt { .. } => true,
             Op::Put { .. }
@@ -294,14 +315,45 @@ impl<B> Op<B> {
             | Op::Expire { .. }
             | Op::DeleteExpired { .. }
             | Op::Check { .. }
+            | Op::Differs { .. }
+            | Op::Watch { .. }
+            | Op::Unwritten { .. }
             | Op::DeleteAll
             | Op::ChangeStores { .. } => false,
         }
     }
 
     /// Returns true if the operation concerns a range of keys, or all of them.
-    pub(crate) fn is_range(&self) -> bool {
-        matches!(self, Op::Scan { .. } | Op::Count { .. } | Op::DeleteAll)
+    #[must_use]
+    pub fn is_range(&self) -> bool {
+        matches!(self, Op::Scan { .. } | Op::Keys { .. } | Op::Count { .. } | Op::DeleteAll)
+    }
+
+    /// Returns true if the operation only decides whether later ones are executed.
+    #[must_use]
+    pub fn is_check(&self) -> bool {
+        self.dependent().is_some()
+    }
+
+    /// For a check, returns how many operations are skipped if it fails.
+    #[must_use]
+    pub fn dependent(&self) -> Option<u32> {
+        match self {
+            Op::Check { dependent, .. }
+            | Op::Differs { dependent, .. }
+            | Op::Unwritten { dependent, .. } => Some(*dependent),
+            _ => None,
+        }
+    }
+
+    /// Changes that number, if this is a check.
+    pub fn set_dependent(&mut self, count: u32) {
+        if let Op::Check { dependent, .. }
+        | Op::Differs { dependent, .. }
+        | Op::Unwritten { dependent, .. } = self
+        {
+            *dependent = count;
+        }
     }
 
     #[must_use]
@@ -317,11 +369,15 @@ impl<B> Op<B> {
             | Op::CompareAndSet { cf, .. }
             | Op::Scan { cf, .. }
             | Op::Count { cf, .. } => *cf,
+            Op::Watch { .. } => Cf::Session,
             Op::PutExpiring { .. }
             | Op::Expire { .. }
             | Op::ExpiresAt { .. }
             | Op::DeleteExpired { .. }
             | Op::Check { .. }
+            | Op::Differs { .. }
+            | Op::Unwritten { .. }
+            | Op::Keys { .. }
             | Op::DeleteAll
             | Op::ChangeStores { .. } => Cf::Default,
         }
@@ -341,8 +397,12 @@ impl<B> Op<B> {
             | Op::PutExpiring { key, .. }
             | Op::Expire { key, .. }
             | Op::ExpiresAt { key, .. }
-            | Op::Check { key, .. } => Some(key),
+            | Op::Check { key, .. }
+            | Op::Differs { key, .. }
+            | Op::Watch { key, .. }
+            | Op::Unwritten { key, .. } => Some(key),
             Op::Scan { .. }
+            | Op::Keys { .. }
             | Op::Count { .. }
             | Op::DeleteExpired { .. }
             | Op::DeleteAll
@@ -410,6 +470,17 @@ impl<B> Op<B> {
                 let (key, value) = (hold(key), value.as_ref().map(&hold));
                 Op::Check { key, value, expires: *expires, dependent: *dependent }
             }
+            Op::Differs { key, value, dependent } => Op::Differs {
+                key: hold(key),
+                value: value.as_ref().map(&hold),
+                dependent: *dependent,
+            },
+            Op::Watch { key, token } => Op::Watch { key: hold(key), token: *token },
+            Op::Unwritten { key, token, dependent } => {
+                let (key, token) = (hold(key), token.as_ref().map(&hold));
+                Op::Unwritten { key, token, dependent: *dependent }
+            }
+            Op::Keys { pattern } => Op::Keys { pattern: hold(pattern) },
             Op::DeleteAll => Op::DeleteAll,
             Op::ChangeStores { change } => Op::ChangeStores { change: hold(change) },
         }
@@ -424,7 +495,8 @@ impl<B: AsRef<[u8]>> Op<B> {
     }
 
     /// Adds up the sizes of all keys and values.
-    pub(crate) fn bytes(&self) -> usize {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         let len = |part: &B| part.as_ref().len();
         match self {
             Op::Get { key, .. }
@@ -434,11 +506,15 @@ impl<B: AsRef<[u8]>> Op<B> {
             | Op::Add { key, .. }
             | Op::Expire { key, .. }
             | Op::ExpiresAt { key, .. }
+            | Op::Watch { key, .. }
+            | Op::Keys { pattern: key }
             | Op::ChangeStores { change: key } => len(key),
             Op::PutExpiring { key, value, expected, .. } => {
                 len(key) + len(value) + expected.as_ref().map_or(0, len)
             }
-            Op::Check { key, value, .. } => len(key) + value.as_ref().map_or(0, len),
+            Op::Check { key, value, .. }
+            | Op::Differs { key, value, .. }
+            | Op::Unwritten { key, token: value, .. } => len(key) + value.as_ref().map_or(0, len),
             Op::DeleteExpired { .. } | Op::DeleteAll => 0,
             Op::Put { key, value, .. } | Op::Append { key, value, .. } => len(key) + len(value),
             Op::CompareAndSet { key, expected, new, .. } => {
@@ -504,11 +580,40 @@ impl Request {
         self.session.is_none() && self.ops.iter().all(Op::is_read_only)
     }
 
+    /// Allows the router to read the ranges one region at a time, unless there is a write.
+    pub fn allow_survey(&mut self) {
+        self.partial |= self.reads_ranges();
+    }
+
+    /// Returns whether [`Request::allow_survey`] has had an effect.
+    #[inline]
+    pub(crate) fn is_survey(&self) -> bool {
+        self.partial && self.reads_ranges()
+    }
+
+    fn reads_ranges(&self) -> bool {
+        self.is_read_only() && self.ops.iter().any(Op::is_range)
+    }
+
+    /// Returns whether this is a `WATCH`: it only reads each key, and then gives it a token.
+    pub(crate) fn is_watch(&self) -> bool {
+        let is_of_key = |ops: &[Op]| match ops {
+            [
+                Op::Get { key, .. },
+                Op::ExpiresAt { key: second, .. },
+                Op::Watch { key: third, .. },
+            ] => key == second && key == third,
+            _ => false,
+        };
+        self.session.is_none() && self.ops.chunks(3).all(is_of_key)
+    }
+
     /// Returns whether the request may be slow and needs a separate thread. Ranges may contain any
     /// number of expired keys (`expired` returns their total number).
     pub(crate) fn is_long(&self, expired: impl Fn() -> u64) -> bool {
         let keys = |op: &Op| match op {
             Op::Scan { limit, .. } => u64::from(*limit) + expired(),
+            Op::Keys { .. } => KEYS_SHORT + 1,
             Op::Count { .. } => expired(),
             _ => 1,
         };
@@ -571,7 +676,8 @@ pub enum OpResult {
 
 impl OpResult {
     /// Returns the error if the operation has exceeded a limit that the whole request shares.
-    pub(crate) fn exceeded(&self) -> Option<OpError> {
+    #[must_use]
+    pub fn exceeded(&self) -> Option<OpError> {
         match *self {
             OpResult::Failed(why @ (OpError::ResponseTooLarge | OpError::PatternTooSlow)) => {
                 Some(why)

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::command::meaning::Meaning;
 use crate::command::{Cf, Condition, Expiry, Op};
 use crate::redis::arguments::{Failure, integer, is, key};
 use crate::redis::expiry;
@@ -102,7 +101,7 @@ pub(super) fn set(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure> {
     // The old value is returned even if the write is skipped.
     let key = args[1].clone();
     let get = return_old.then(|| Op::get(key.clone()));
-    ops.extend(get.into_iter().chain([Meaning::unless_equal(key, unexpected).wrap(), op]));
+    ops.extend(get.into_iter().chain([Op::unless_equal(key, unexpected), op]));
     Ok(shape)
 }
 
@@ -225,7 +224,7 @@ pub(super) fn delex(ops: &mut Vec<Op>, args: &[Bytes]) -> Result<Shape, Failure>
             ops.push(Op::compare_and_set(key, Some(value.clone()), None));
         }
         [option, value] if is(option, "IFNE") => {
-            ops.extend([Meaning::unless_equal(key.clone(), value.clone()).wrap(), Op::delete(key)]);
+            ops.extend([Op::unless_equal(key.clone(), value.clone()), Op::delete(key)]);
             return Ok(Shape::All);
         }
         [option, _] if is_digest(option) => return Err(no_digests()),

@@ -4,7 +4,6 @@
 //! regions that could have keys with the pattern's prefix.
 
 use bytes::Bytes;
-use kv_db::internal::Meaning;
 use kv_db::internal::pattern::bounds;
 use kv_db::internal::reply::Shape;
 
@@ -55,7 +54,7 @@ pub(super) fn scan(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure>
 }
 
 pub(super) fn keys(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
-    ctx.batch.ask(Shape::Keys, Meaning::Keys { pattern: args[1].clone() }.wrap());
+    ctx.batch.ask(Shape::Keys, Op::Keys { pattern: args[1].clone() });
     Ok(())
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_db::internal::Meaning;
 use kv_db::internal::table::{Handler, find};
 
 use crate::command::{Op, Request, Session};
@@ -99,11 +98,7 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
         .iter()
         .flat_map(|key| {
             let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
-            [
-                Op::get(key.clone()),
-                expiry,
-                Meaning::Watch { key: key.clone(), token: fastrand::i64(..) }.wrap(),
-            ]
+            [Op::get(key.clone()), expiry, Op::Watch { key: key.clone(), token: fastrand::i64(..) }]
         })
         .collect();
     ctx.batch.answer(Reply::Watch { keys }, ops);

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_db::internal::{LazyAnswer, allow_survey, deferred};
+use kv_db::internal::{LazyAnswer, deferred};
 use kv_db::{Error, KvCallback, Op, Request};
 use parking_lot::Mutex;
 use raftstore::{Region, RegionId, StoreId, Unknown};
@@ -108,7 +108,7 @@ impl Probes {
             _ if self.rng.bool() => vec![Op::count()],
             _ => vec![Op::scan("", "", u32::MAX)],
         });
-        allow_survey(&mut request);
+        request.allow_survey();
         request
     }
 

@@ -16,7 +16,6 @@ pub(crate) use self::read::{ReadBudget, count_expired, finds_expired, query};
 pub use self::write::returns_old;
 pub(crate) use self::write::{change_stores, locked_writes, run, written_key};
 use crate::command::answer::{Answer, Error};
-use crate::command::meaning::Meaning;
 use crate::command::{Op, SHARED_BYTES_MIN};
 use crate::engine::rows::ledger::{Claim, Facts};
 use crate::engine::{Read, RegionData, RegionState, Value};
@@ -24,7 +23,6 @@ use crate::engine::{Read, RegionData, RegionState, Value};
 pub(crate) fn first_outside<'a>(op: &Op<&'a [u8]>, region: &Region) -> Option<&'a [u8]> {
     let outside = |key: &'a [u8]| (!region.contains(key)).then_some(key);
     match *op {
-        Op::Scan { .. } if matches!(op.meaning(), Some(Meaning::Keys { .. })) => None,
         Op::Scan { start, end, .. } | Op::Count { start, end, .. } => {
             let is_end = end.is_empty() || end == region.end_key.as_slice();
             let start = if start.is_empty() { None } else { outside(start) };
@@ -302,7 +300,7 @@ mod tests {
         store.now = 10;
         store.one(Op::DeleteExpired { limit: 0 });
 
-        let keys = |pattern: &'static str| Meaning::Keys { pattern: Bytes::from(pattern) }.wrap();
+        let keys = |pattern: &'static str| Op::Keys { pattern: Bytes::from(pattern) };
         let found = OpResult::Pairs { pairs: vec![("a:x".into(), Bytes::new())], more: false };
         assert_eq!(store.read(vec![keys("*:x")]).results, std::slice::from_ref(&found));
         assert_eq!(store.one(keys("*:x")), found, "the same in the log");
@@ -314,7 +312,7 @@ mod tests {
         let mut store = Fixture::new();
         store.run((0..100).map(|number| Op::put(format!("{number}"), "")).collect());
 
-        let op = Meaning::Keys { pattern: &b"*x"[..] }.wrap();
+        let op = Op::Keys { pattern: &b"*x"[..] };
         let results = store.engine.read(|state| {
             let mut reads = ReadBudget { steps_left: 0, ..ReadBudget::new(&store.region, 0) };
             [(); 30].map(|()| reads.run(&op, state.content().data(RegionId::FIRST)))

@@ -8,7 +8,6 @@ use super::expiry::Deadline;
 use super::rules::{Space, pair_bytes};
 use super::{check_locks, first_outside, is_expired, own, region_of, share};
 use crate::command::answer::{Answer, Error};
-use crate::command::meaning::Meaning;
 use crate::command::{Cf, Op, OpError, OpResult, Request, Response, pattern};
 use crate::engine::rows::ledger::Facts;
 use crate::engine::{Read, RegionData, RegionState, Value};
@@ -29,10 +28,7 @@ pub(crate) fn finds_expired(
 ) -> bool {
     let time = state.region(region).map_or(0, |region| region.time);
     let content = state.content().data(region);
-    let mut ops = request
-        .ops
-        .iter()
-        .filter(|op| op.cf() == Cf::Default || matches!(op.meaning(), Some(Meaning::Keys { .. })));
+    let mut ops = request.ops.iter().filter(|op| op.cf() == Cf::Default);
     ops.any(|op| match op.key() {
         Some(key) => content.expiry(key).is_some_and(|at| time < at && at <= now),
         None => content.count_expired(now) > content.count_expired(time),
@@ -128,12 +124,10 @@ impl<'r> ReadBudget<'r> {
                 OpResult::Length(self.get(from, cf, key).map_or(0, |value| value.len() as u64))
             }
             Op::Scan { cf, start, end, limit, reverse, keys_only } => {
-                if let Some(Meaning::Keys { pattern }) = op.meaning() {
-                    return self.matching(from, pattern).unwrap_or_else(OpResult::Failed);
-                }
                 let (start, end) = self.clip(start, end);
                 self.scan(from, cf, (start, end), limit, reverse, keys_only)
             }
+            Op::Keys { pattern } => self.matching(from, pattern).unwrap_or_else(OpResult::Failed),
             Op::Count { cf, start, end } => {
                 let (start, end) = self.clip(start, end);
                 OpResult::Count(
@@ -164,6 +158,9 @@ impl<'r> ReadBudget<'r> {
             | Op::Expire { .. }
             | Op::DeleteExpired { .. }
             | Op::Check { .. }
+            | Op::Differs { .. }
+            | Op::Watch { .. }
+            | Op::Unwritten { .. }
             | Op::DeleteAll
             | Op::ChangeStores { .. } => unreachable!("only reads are carried out as reads"),
         }

@@ -25,8 +25,8 @@ impl Cancelled {
     /// Takes the result of an operation that wasn't skipped.
     #[inline]
     pub(crate) fn note<B>(&mut self, op: &Op<B>, result: &OpResult) {
-        if let (Op::Check { dependent, .. }, OpResult::Exists(false)) = (op, result) {
-            self.0 = *dependent;
+        if let (Some(dependent), OpResult::Exists(false)) = (op.dependent(), result) {
+            self.0 = dependent;
         }
     }
 }
@@ -46,7 +46,7 @@ impl Space {
             return result;
         }
 
-        if let (None, OpResult::Pairs { mut pairs, .. }) = (op.meaning(), result) {
+        if let (Op::Scan { .. }, OpResult::Pairs { mut pairs, .. }) = (op, result) {
             let fitting =
                 pairs.iter().take_while(|(key, value)| self.takes(pair_bytes(key, value))).count();
             pairs.truncate(fitting);

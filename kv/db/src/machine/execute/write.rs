@@ -9,11 +9,10 @@ use raftstore::{Region, StoreChange};
 
 use super::expiry::{Deadline, delete_expired, expire, set_deadline};
 use super::{ReadBudget, is_expired, own, share};
-use crate::command::meaning::Meaning;
 use crate::command::step::{Lock, Skips};
 use crate::command::{Cf, Condition, Op, OpError, OpResult, VALUE_BYTES_MAX};
 use crate::engine::rows::watches;
-use crate::engine::{Read, RegionData, WriteBatch};
+use crate::engine::{Read, WriteBatch};
 
 /// Executes the writes of a committed transaction in one region, at the time of its lock.
 pub(crate) fn locked_writes(
@@ -74,9 +73,13 @@ pub(crate) fn written_key<'a>(op: &Op<&'a [u8]>, result: &OpResult) -> Option<&'
         | Op::Exists { .. }
         | Op::Length { .. }
         | Op::Scan { .. }
+        | Op::Keys { .. }
         | Op::Count { .. }
         | Op::ExpiresAt { .. }
         | Op::Check { .. }
+        | Op::Differs { .. }
+        | Op::Watch { .. }
+        | Op::Unwritten { .. }
         | Op::DeleteExpired { .. }
         | Op::DeleteAll
         | Op::ChangeStores { .. } => false,
@@ -117,8 +120,18 @@ fn dispatch(
         }
         Op::DeleteAll => OpResult::Count(to.delete_all()),
         Op::Check { key, value, expires, .. } => {
-            OpResult::Exists(check(op, to.data(), reads, (key, value), expires))
+            let expiry = Op::ExpiresAt { key, remaining: false };
+            let is_same = to.data().get(Cf::Default, key).as_deref() == value;
+            OpResult::Exists(is_same && reads.run(&expiry, to.data()) == OpResult::Integer(expires))
         }
+        Op::Differs { key, value, .. } => {
+            OpResult::Exists(to.data().get(Cf::Default, key).as_deref() != value)
+        }
+        Op::Watch { key, token } => OpResult::Integer(watches::watch(to, reads.region, key, token)),
+        Op::Unwritten { key, token, .. } => OpResult::Exists(
+            watches::token(to.data(), key)
+                .is_some_and(|it| token.is_some_and(|token| *token == it)),
+        ),
         Op::ChangeStores { change } => match StoreChange::decode(change) {
             Ok(change) => change_stores(to, reads.region, change),
             // Already validated, so this can't happen.
@@ -128,12 +141,9 @@ fn dispatch(
             let old = if return_old && wanted { owned(to, cf, key) } else { None };
             OpResult::Deleted { existed: to.delete(cf, key), old }
         }
-        Op::Add { cf, key, delta } => match op.meaning() {
-            Some(Meaning::Watch { key, token }) => {
-                OpResult::Integer(watches::watch(to, reads.region, key, token))
-            }
-            _ => add(to, cf, key, delta).map_or_else(OpResult::Failed, OpResult::Integer),
-        },
+        Op::Add { cf, key, delta } => {
+            add(to, cf, key, delta).map_or_else(OpResult::Failed, OpResult::Integer)
+        }
         Op::Append { cf, key, value } => append(to, cf, key, value),
         Op::CompareAndSet { cf, key, expected, new } => {
             compare_and_set(to, (cf, key), expected, new, wanted)
@@ -142,31 +152,12 @@ fn dispatch(
         | Op::Exists { .. }
         | Op::Length { .. }
         | Op::Scan { .. }
+        | Op::Keys { .. }
         | Op::Count { .. }
         | Op::ExpiresAt { .. } => match wanted {
             true => reads.run(op, to.data()),
             false => OpResult::Value(None),
         },
-    }
-}
-
-fn check(
-    op: &Op<&[u8]>,
-    from: &RegionData,
-    reads: &mut ReadBudget<'_>,
-    (key, value): (&[u8], Option<&[u8]>),
-    expires: i64,
-) -> bool {
-    let is_same = || from.get(Cf::Default, key).as_deref() == value;
-    match op.meaning() {
-        Some(Meaning::Differs { .. }) => !is_same(),
-        Some(Meaning::Unwritten { token, .. }) => {
-            watches::token(from, key).is_some_and(|it| token.is_some_and(|token| *token == it))
-        }
-        _ => {
-            let expiry = Op::ExpiresAt { key, remaining: false };
-            is_same() && reads.run(&expiry, from) == OpResult::Integer(expires)
-        }
     }
 }
 

@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use raftstore::StoreChange;
 
-use crate::command::meaning::Meaning;
 use crate::command::{Cf, Condition, Expiry, Op, Request};
 use crate::machine::admission::{needs_no_memory, never_adds};
 
@@ -36,7 +35,7 @@ fn each_operation_keeps_its_bytes_and_its_traits() {
     let change = Op::ChangeStores { change: StoreChange::List.encode().into() };
     let expire = Op::Expire { key: k(), expiry, condition, order };
     let swap = Op::compare_and_set(k(), None, Some(v()));
-    let keys = Meaning::Keys { pattern: k() }.wrap();
+    let keys = Op::Keys { pattern: k() };
 
     #[rustfmt::skip]
     let all: [(Op, &[u8], &str); 21] = [
@@ -57,10 +56,10 @@ fn each_operation_keeps_its_bytes_and_its_traits() {
         (Op::DeleteAll, b"\x0f\x00\x00", "Default range"),
         (change, b"\x10\x00\x02\x06\x00", "Default"),
         (check, b"\x11\x00\x01k\x01\x04long\x01\x02", "Default key"),
-        (Meaning::unless_equal(k(), v()).wrap(), b"\x12\x00\x01k\x01\x04long\x01", "Default key"),
-        (Meaning::unwritten(k(), 7).wrap(), b"\x13\x00\x01k\x01\x08\0\0\0\0\0\0\0\x07\x00", "Default key"),
-        (Meaning::Watch { key: k(), token: -1 }.wrap(), b"\x06\x03\x01k\x01", "Session key"),
-        (keys, b"\x09\x03\x01k\x00\xff\xff\xff\xff\x0f\x00\x01", "Session read range"),
+        (Op::unless_equal(k(), v()), b"\x12\x00\x01k\x01\x04long\x01", "Default key"),
+        (Op::unwritten(k(), 7), b"\x13\x00\x01k\x01\x08\0\0\0\0\0\0\0\x07\x00", "Default key"),
+        (Op::Watch { key: k(), token: -1 }, b"\x06\x03\x01k\x01", "Session key"),
+        (keys, b"\x09\x03\x01k\x00\xff\xff\xff\xff\x0f\x00\x01", "Default read range"),
     ];
     for (op, bytes, expected) in all {
         assert_eq!(traits(&op), expected, "{op:?}");

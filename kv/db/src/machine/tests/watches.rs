@@ -3,19 +3,18 @@
 use bytes::Bytes;
 
 use super::rig::Rig;
-use crate::command::meaning::Meaning;
 use crate::command::{Cf, Op, OpResult, Request};
 use crate::engine::rows::watches::TOKENS_MAX;
 
 fn watch(rig: &mut Rig, key: impl Into<Bytes>, token: i64) -> i64 {
-    match rig.op(Meaning::Watch { key: key.into(), token }.wrap()) {
+    match rig.op(Op::Watch { key: key.into(), token }) {
         OpResult::Integer(token) => token,
         other => panic!("{other:?}"),
     }
 }
 
 fn is_unwritten(rig: &mut Rig, key: impl Into<Bytes>, token: i64) -> bool {
-    rig.op(Meaning::unwritten(key.into(), token).wrap()) == OpResult::Exists(true)
+    rig.op(Op::unwritten(key, token)) == OpResult::Exists(true)
 }
 
 #[test]
@@ -79,8 +78,7 @@ fn the_tokens_that_were_asked_for_last_are_kept() {
     watch(&mut rig, "renewed", 1);
 
     rig.now += 1;
-    let many = (3..TOKENS_MAX)
-        .map(|number| Meaning::Watch { key: number.to_string().into(), token: 1 }.wrap());
+    let many = (3..TOKENS_MAX).map(|number| Op::Watch { key: number.to_string().into(), token: 1 });
     rig.run(first, Request::new(many.collect())).unwrap();
     rig.now += 1;
     for key in ["renewed", "new", "newer"] {

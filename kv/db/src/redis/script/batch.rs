@@ -263,9 +263,7 @@ fn commit(mut ops: Vec<Op>, workspace: &Workspace<'_, '_>) -> Request {
     ops.extend(workspace.changes());
 
     for (op, following) in ops.iter_mut().rev().zip(0..) {
-        if let Op::Check { dependent, .. } = op {
-            *dependent = following;
-        }
+        op.set_dependent(following);
     }
     Request::new(ops)
 }

@@ -25,7 +25,6 @@ use crate::command::Response;
 use crate::command::answer::Answer;
 use crate::command::body::{Body, Delegated};
 use crate::command::encoding::Ops;
-use crate::command::meaning::Meaning;
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::invalid;
@@ -103,12 +102,10 @@ impl Fences {
     fn look(&self, region: RegionId, request: &[u8], callback: KvCallback) -> Option<KvCallback> {
         let ops = Delegated::decode(Body::ForBatch, request).map_or(request, |it| it.request);
         let mut ops = Ops::read(ops).into_iter().flatten().flatten().peekable();
-        if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. }) && op.meaning().is_none()) {
+        if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. })) {
             return Some(callback);
         }
-        let writes = ops.filter(|op| {
-            !op.is_read_only() && !matches!(op.meaning(), Some(Meaning::Watch { .. }))
-        });
+        let writes = ops.filter(|op| !op.is_read_only() && !matches!(op, Op::Watch { .. }));
         let keys: Vec<u32> = writes.filter_map(|op| Some(ledger::hash(op.key()?))).collect();
 
         let mut standing = self.standing.lock();

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raftstore::{Region, RegionId};
 
-use crate::command::meaning::Meaning;
 use crate::command::pattern;
 use crate::command::step::Skips;
 use crate::command::{Op, OpResult, Response};
@@ -99,11 +98,9 @@ fn key_of(op: &Op) -> &[u8] {
 }
 
 pub(crate) fn range_of(op: &Op) -> KeyRange {
-    match (op.meaning(), op) {
-        (Some(Meaning::Keys { pattern }), _) => pattern::bounds(pattern),
-        (None, Op::Scan { start, end, .. } | Op::Count { start, end, .. }) => {
-            (start.clone(), end.clone())
-        }
+    match op {
+        Op::Keys { pattern } => pattern::bounds(pattern),
+        Op::Scan { start, end, .. } | Op::Count { start, end, .. } => (start.clone(), end.clone()),
         _ => KeyRange::default(),
     }
 }
@@ -122,9 +119,7 @@ fn clip(start: &Bytes, end: &Bytes, region: &Region) -> KeyRange {
 /// Returns a scan or a count of another range. Any other operation stays as it is.
 pub(crate) fn with_range(op: &Op, range: KeyRange) -> Op {
     let mut op = op.clone();
-    if op.meaning().is_none()
-        && let Op::Scan { start, end, .. } | Op::Count { start, end, .. } = &mut op
-    {
+    if let Op::Scan { start, end, .. } | Op::Count { start, end, .. } = &mut op {
         (*start, *end) = range;
     }
     op
@@ -171,19 +166,17 @@ pub(crate) fn append(op: &Op, so_far: OpResult, next: OpResult) -> OpResult {
     match (op, so_far, next) {
         (_, OpResult::Count(so_far), OpResult::Count(next)) => OpResult::Count(so_far + next),
         (_, done @ (OpResult::Pairs { more: true, .. } | OpResult::Failed(_)), _) => done,
-        (Op::Scan { limit, .. }, OpResult::Pairs { mut pairs, .. }, next) => match next {
-            OpResult::Pairs { pairs: further, more } => {
-                pairs.extend(further);
-                let more = more || pairs.len() > *limit as usize;
-                pairs.truncate(*limit as usize);
-                OpResult::Pairs { pairs, more }
-            }
-            // The next key hasn't fit.
-            _ if op.meaning().is_none() && !pairs.is_empty() => {
-                OpResult::Pairs { pairs, more: true }
-            }
-            failed => failed,
-        },
+        (_, OpResult::Pairs { mut pairs, .. }, OpResult::Pairs { pairs: further, more }) => {
+            let limit = if let Op::Scan { limit, .. } = op { *limit as usize } else { usize::MAX };
+            pairs.extend(further);
+            let more = more || pairs.len() > limit;
+            pairs.truncate(limit);
+            OpResult::Pairs { pairs, more }
+        }
+        // The next key hasn't fit.
+        (Op::Scan { .. }, OpResult::Pairs { pairs, .. }, _) if !pairs.is_empty() => {
+            OpResult::Pairs { pairs, more: true }
+        }
         (_, _, next) => next,
     }
 }

@@ -422,9 +422,8 @@ impl Transaction {
     fn verdict(&self, at: usize) -> Option<Skips> {
         let share = &self.shares[at];
         let skips = share.skips(&self.skips);
-        let writes = |(op, at): (&Op, u32)| {
-            !op.is_read_only() && !matches!(op, Op::Check { .. }) && !skips.contains(at)
-        };
+        let writes =
+            |(op, at): (&Op, u32)| !op.is_read_only() && !op.is_check() && !skips.contains(at);
         (self.purpose == Purpose::Merge || share.ops.iter().zip(0..).any(writes)).then_some(skips)
     }
 

@@ -141,11 +141,10 @@ fn join(jobs: &[Job]) -> Request {
     let mut ops = Vec::with_capacity(jobs.iter().map(|job| job.request.ops.len()).sum());
     for Job { request, .. } in jobs {
         for (op, later) in request.ops.iter().zip((0..request.ops.len() as u32).rev()) {
-            ops.push(op.clone());
+            let mut op = op.clone();
             // A check must not cancel the operations of the next request.
-            if let Some(Op::Check { dependent, .. }) = ops.last_mut() {
-                *dependent = later.min(*dependent);
-            }
+            op.set_dependent(later.min(op.dependent().unwrap_or(0)));
+            ops.push(op);
         }
     }
     Request::new(ops)

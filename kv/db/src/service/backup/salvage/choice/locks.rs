@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftstore::RegionId;
 
 use super::{Candidates, Replica, Risk, Warning};
-use crate::command::Op;
 use crate::command::step::{Lock, Scope, Ticket};
 use crate::engine::rows::ledger::{self, Facts, SavedLock};
 use crate::engine::{MemEngine, RegionData, RegionState};
@@ -113,7 +112,7 @@ fn locks(replica: &Replica) -> impl Iterator<Item = (Ticket, RegionId, SavedLock
 
 /// Returns the keys for a [`Warning::Lock`], or `None` if the lock only reads.
 fn written_keys(lock: &Lock<'_>) -> Option<Vec<Vec<u8>>> {
-    let writes = lock.ops().filter(|op| !op.is_read_only() && !matches!(op, Op::Check { .. }));
+    let writes = lock.ops().filter(|op| !op.is_read_only() && !op.is_check());
     let keys: BTreeSet<_> = writes.map(|op| op.key().map(|key| key.to_vec())).collect();
     (!keys.is_empty()).then(|| keys.into_iter().collect::<Option<_>>().unwrap_or_default())
 }

@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use crate::command::meaning::Meaning;
 use crate::command::{Cf, Condition, Expiry, Op, OpResult};
 use crate::machine::tests::rig::Rig;
 
@@ -77,7 +76,7 @@ fn range(rng: &mut Rng) -> Op {
     match rng.u8(..12) {
         0 => Op::DeleteAll,
         1 => Op::DeleteExpired { limit },
-        2 | 3 => Meaning::Keys { pattern: rng.choice(PATTERNS).unwrap().into() }.wrap(),
+        2 | 3 => Op::Keys { pattern: rng.choice(PATTERNS).unwrap().into() },
         4..7 => Op::Count { cf, start, end },
         _ => Op::Scan { cf, start, end, limit, reverse: rng.bool(), keys_only: rng.bool() },
     }

@@ -33,21 +33,21 @@ pub enum Task<M: Machine> {
     /// A follower needs a snapshot.
     Snapshot { region: RegionId },
     /// A snapshot has replaced the log, and now needs to be loaded.
-    ///
-    /// Without a file, the log either starts after the data of a split ([`SPLIT_START`]), or it has
-    /// been removed ([`LogId::ZERO`]).
     Install {
         region: RegionId,
         last: LogId,
         /// The name of the file.
         file: String,
     },
+    /// The log now starts after the data of a split, or has been removed.
+    Follow { region: RegionId, event: LogEvent },
 }
 
 impl<M: Machine> Task<M> {
     /// Returns the number of entries and reads, or `None` if the task always takes long.
     pub(crate) fn size(&self) -> Option<usize> {
-        let is_long = matches!(self, Task::Snapshot { .. } | Task::Install { .. });
+        let is_long =
+            matches!(self, Task::Snapshot { .. } | Task::Install { .. } | Task::Follow { .. });
         (!is_long).then(|| self.entries() + self.reads())
     }
 
@@ -62,27 +62,10 @@ impl<M: Machine> Task<M> {
 
 /// A record that changes a log from outside of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogEvent {
+pub enum LogEvent {
+    /// The log starts after the data of a split, at [`SPLIT_START`].
     Split,
     Removal,
-}
-
-impl LogEvent {
-    /// Returns the task that reports this event. [`Task`] can't get another variant, so it is a
-    /// [`Task::Install`] without a file.
-    pub(crate) fn to_task<M: Machine>(self, region: RegionId) -> Task<M> {
-        let last = match self {
-            LogEvent::Split => SPLIT_START,
-            LogEvent::Removal => LogId::ZERO,
-        };
-        Task::Install { region, last, file: String::new() }
-    }
-
-    /// Returns the event that a [`Task::Install`] reports, or `None` if it is a real snapshot.
-    pub(crate) fn of_install(last: LogId, file: &str) -> Option<LogEvent> {
-        let event = if last == LogId::ZERO { LogEvent::Removal } else { LogEvent::Split };
-        file.is_empty().then_some(event)
-    }
 }
 
 /// The effects of a task, reported to the store.
@@ -256,12 +239,7 @@ impl<M: Machine> Applier<M> {
             Task::Apply { region, apply } => self.apply(region, apply, reports),
             Task::Read { region, index, queries } => self.read(region, index, queries),
             Task::Snapshot { region } => reports.extend(self.view(region)),
-            Task::Install { region, last, file }
-                if M::CAN_SPLIT
-                    && let Some(event) = LogEvent::of_install(last, &file) =>
-            {
-                reports.extend(self.follow_log(region, last, event));
-            }
+            Task::Follow { region, event } => reports.extend(self.follow_log(region, event)),
             Task::Install { region, last, file } => {
                 if M::CAN_SPLIT && !self.regions.contains_key(&region) {
                     self.open(region, 0);
@@ -272,14 +250,9 @@ impl<M: Machine> Applier<M> {
     }
 
     /// Follows a log that now starts after a split, or that has been removed.
-    pub(crate) fn follow_log(
-        &mut self,
-        region: RegionId,
-        last: LogId,
-        event: LogEvent,
-    ) -> Option<AppliedReport> {
+    fn follow_log(&mut self, region: RegionId, event: LogEvent) -> Option<AppliedReport> {
         if event == LogEvent::Split {
-            self.open(region, last.index);
+            self.open(region, SPLIT_START.index);
             return None;
         }
 

@@ -73,7 +73,9 @@ impl Samples {
                     self.on_commit(*region, last.index, now);
                 }
                 // The log was replaced or removed.
-                Task::Install { region, .. } => _ = self.logged.remove(region),
+                Task::Install { region, .. } | Task::Follow { region, .. } => {
+                    _ = self.logged.remove(region)
+                }
                 _ => {}
             }
         }

@@ -30,7 +30,7 @@ use raft::{RawNode, RoleKind};
 
 use super::group::Group;
 use super::{GroupWrite, List, Store};
-use crate::applier::{LogEvent, SaveRequest};
+use crate::applier::{LogEvent, SaveRequest, Task};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Assignment, Machine, ReplicaChange, SPLIT_START};
 use crate::region::{Region, RegionId, StoreId};
@@ -277,7 +277,7 @@ impl<M: Machine> Store<M> {
 
     /// Continues after the record of a closed replica has become durable.
     pub(super) fn event_persisted(&mut self, id: RegionId, event: LogEvent) {
-        self.early.tasks.push(event.to_task(id));
+        self.early.tasks.push(Task::Follow { region: id, event });
         if event == LogEvent::Removal {
             return;
         }

@@ -47,7 +47,8 @@ use bytes::Bytes;
 use raft::{
     Body, Entry, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
 };
-use raftstore::applier::Task;
+use raftstore::applier::{LogEvent, Task};
+use raftstore::machine::SPLIT_START;
 use raftstore::machine::{Machine, SPLIT_START};
 use raftstore::store::internal::{Repair, TailOrder};
 use raftstore::store::{Batch, Store};
@@ -483,10 +484,13 @@ impl Oracles {
         store: StoreId,
         task: &Task<M>,
     ) -> Result<(), String> {
-        if let Task::Install { region, last: LogId::ZERO, .. } = task {
+        if let Task::Follow { region, event: LogEvent::Removal } = task {
             let peer = self.seen.remove(&(store, *region)).and_then(|seen| seen.peer);
             self.dropped.extend(peer.map(|peer| (*region, peer)));
             return Ok(());
+        }
+        if let Task::Follow { region, event: LogEvent::Split } = task {
+            return self.on_snapshot(*region, SPLIT_START);
         }
         if let Task::Install { region, last, .. } = task {
             return self.on_snapshot(*region, *last);

@@ -196,8 +196,8 @@ impl<S: Subject> SimWorld<S> {
         let is_damaged = host.is_state_damaged;
         let Some(process) = &mut host.process else { return Ok(()) };
         let (region, installs) = match &task {
-            Task::Apply { region, .. } => (*region, false),
-            Task::Install { region, file, .. } => (*region, !file.is_empty()),
+            Task::Apply { region, .. } | Task::Follow { region, .. } => (*region, false),
+            Task::Install { region, .. } => (*region, true),
             _ => (RegionId::FIRST, false),
         };
         let before = process.applied_index(region);

@@ -101,11 +101,11 @@ pub(super) fn hash<M: Machine>(node: &Arc<NodeInner<M>>, HashState { region, sta
     let teller = Arc::clone(node);
     let spawned = thread.spawn(move || {
         let (hash, work_percent) = hash_at_pace(&*state, &|| teller.snapshot_rate.is_stopped());
-        teller.tell(Input::HashedInSteps(region, hash, work_percent));
+        teller.tell(Input::Hashed(region, hash, work_percent));
     });
     if let Err(error) = spawned {
         log::warn!("region {region}: could not start a thread for checking the state: {error}");
-        node.tell(Input::Hashed(region, None));
+        node.tell(Input::Hashed(region, None, 100));
     }
 }
 
@@ -119,7 +119,7 @@ fn hash_at_pace(state: &dyn SnapshotSource, is_stopped: &dyn Fn() -> bool) -> (O
         }
         rested += now.elapsed();
     };
-    let hash = catch_unwind(AssertUnwindSafe(|| state.hash_in_steps(&mut rest))).ok().flatten();
+    let hash = catch_unwind(AssertUnwindSafe(|| state.hash(&mut rest))).ok().flatten();
 
     let rest_percent = 100 * rested.as_nanos() / (began.elapsed().as_nanos() + 1);
     (hash, 100 - rest_percent as u64)
@@ -294,7 +294,7 @@ mod tests {
         fn write(&self, _: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
             unreachable!("only hashed")
         }
-        fn hash_in_steps(&self, rest: &mut dyn FnMut(u64)) -> Option<u64> {
+        fn hash(&self, rest: &mut dyn FnMut(u64)) -> Option<u64> {
             rest(1 << 50);
             Some(7)
         }

@@ -201,5 +201,5 @@ fn a_failed_write_of_the_file_is_tried_again_but_no_failed_sync() {
 fn a_failed_save_gives_no_hash_that_could_condemn_the_store() {
     let state = open(&SimDisk::new(1)).snapshot(RegionId::FIRST).expect("it runs");
     FAILS_NEXT_SAVE.set(true);
-    assert_eq!([(); 2].map(|()| state.try_hash().is_some()), [false, true]);
+    assert_eq!([(); 2].map(|()| state.hash(&mut |_| ()).is_some()), [false, true]);
 }

@@ -283,7 +283,10 @@ fn transfers_and_backups_release_the_old_values_that_they_have_written() {
         if is_backup {
             snapshot.write_backup(&mut out).unwrap();
         } else {
-            assert_eq!(snapshot.for_single_use().unwrap().try_hash(), Some(snapshot.hash()));
+            assert_eq!(
+                snapshot.for_single_use().unwrap().hash(&mut |_| ()),
+                snapshot.hash(&mut |_| ())
+            );
             let once = snapshot.for_single_use().unwrap();
             drop(snapshot);
             once.write(&mut out).unwrap();
@@ -305,7 +308,7 @@ fn checkpoints_and_checks_rest_until_views_hold_half_of_the_room() {
         let has_hurried = Cell::new(false);
         guard.tick(&mut engine, &|| has_hurried.set(true));
         let mut rested_after = 0;
-        check.hash_in_steps(&mut |done| rested_after = done).unwrap();
+        check.hash(&mut |done| rested_after = done).unwrap();
         assert_eq!((has_hurried.get(), rested_after < 11 * MIB), (is_hurried, is_hurried));
     }
 }

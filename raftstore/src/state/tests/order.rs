@@ -100,7 +100,7 @@ fn a_snapshot_takes_one_clone_which_the_machine_frees() {
     let snapshot = machine.snapshot(FIRST).unwrap();
     batch(&mut machine, &["a"]);
     snapshot.write(&mut |_| Ok(())).unwrap();
-    snapshot.try_hash().unwrap();
+    snapshot.hash(&mut |_| ()).unwrap();
     drop(snapshot);
     assert_eq!(CALLS.take().join(" "), "clone apply end answer save save");
 

@@ -154,7 +154,7 @@ impl<S: Subject> SimWorld<S> {
         let hashes = mem::take(&mut ready.hashes);
         let reads = mem::take(&mut ready.reads);
         for HashState { region, state } in hashes {
-            let hashed = DueEvent::Hashed(region, state.try_hash());
+            let hashed = DueEvent::Hashed(region, state.hash(&mut |_| ()));
             self.schedule_in(self.options.apply.clone(), id, hashed);
         }
         snapshots.into_iter().for_each(|send| self.begin_stream(id, send));

@@ -36,7 +36,7 @@ impl<S: Subject> SimWorld<S> {
             DueEvent::Write => self.write(id),
             DueEvent::Written(began) => self.written(id, began),
             DueEvent::Task => self.task(id),
-            DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, hash)),
+            DueEvent::Hashed(region, hash) => self.tell(id, Input::Hashed(region, hash, 100)),
             DueEvent::HasRead(read) => self.tell(id, Input::HasRead(read)),
             DueEvent::Gone(other) => self.tell(id, Input::Gone(other)),
             DueEvent::Receive { from, bytes, recorded } => {

@@ -1,5 +1,5 @@
 //! Runs a store on real threads, using [`Store`](crate::store::Store),
-//! [`Applier`](crate::applier::Applier) and [`Wal`].
+//! [`Applier`](crate::applier::Applier) and [`Wal`](crate::wal::Wal).
 //!
 //! ```text
 //!  handles ───┐                     ┌─► transport ─► other stores
@@ -76,21 +76,19 @@ mod turns;
 mod watch;
 mod workers;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft::ReadMode;
 
-use crate::identity::{Claim, Forgotten, Settings};
+use crate::identity::{Forgotten, Settings};
 use crate::machine::{Halt, Machine};
-use crate::region::RegionId;
 use crate::snapshot::ReceiveError;
 use crate::start::{Directory, DirectoryError, StartError, Started};
 use crate::store::StoreConfig;
 use crate::transport::PacketTransport;
-use crate::wal::{GroupLog, Wal, WalError};
+use crate::wal::WalError;
 
 pub use crate::forward::{Proposal, Service};
 pub use crate::pass::Pass;
@@ -217,28 +215,6 @@ impl<M: Machine> NodeHandle<M> {
         transport: Arc<dyn PacketTransport>,
     ) -> Result<NodeHandle<M>, NodeStartError> {
         config.store.seed = directory.disk().random();
-        NodeHandle::launch(config, machine, directory, transport)
-    }
-
-    /// Like [`NodeHandle::open`], but with the given seed, and with the log and groups from
-    /// [`Wal::open`]. `claim` holds the lock on the directory.
-    pub fn start(
-        config: NodeConfig,
-        machine: M,
-        claim: Claim,
-        wal: Wal,
-        groups: &BTreeMap<RegionId, GroupLog>,
-        transport: Arc<dyn PacketTransport>,
-    ) -> Result<NodeHandle<M>, NodeStartError> {
-        NodeHandle::launch(config, machine, Directory::of(claim, wal, groups.clone()), transport)
-    }
-
-    fn launch(
-        config: NodeConfig,
-        machine: M,
-        directory: Directory,
-        transport: Arc<dyn PacketTransport>,
-    ) -> Result<NodeHandle<M>, NodeStartError> {
         let election = config.tick * config.store.election_ticks;
         directory.claim().set_settings(Settings {
             newest: config.store.version,

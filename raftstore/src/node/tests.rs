@@ -8,6 +8,7 @@ mod suspension;
 #[cfg(feature = "tcp")]
 mod tcp;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -24,15 +25,15 @@ use super::*;
 use crate::codec::message::PeerMessage;
 use crate::disk::sim::Fault;
 use crate::disk::{DirDisk, Disk, SimDisk, WriteRoute};
-use crate::identity::ClusterId;
+use crate::identity::{Claim, ClusterId};
 use crate::machine::{Refusal, Unknown};
-use crate::region::{Epoch, OF_REPAIR, Region, StoreId};
+use crate::region::{Epoch, OF_REPAIR, Region, RegionId, StoreId};
 use crate::start::start;
 use crate::store::RegionStatus;
 use crate::testing::{Answers, Asker, Outcome, Toy, ToyCheckpoint};
 use crate::transport::local::Network;
 use crate::transport::{Packet, SendError};
-use crate::wal::WalOptions;
+use crate::wal::{Wal, WalOptions};
 
 const R1: RegionId = RegionId::FIRST;
 const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
@@ -100,13 +101,12 @@ impl Cluster {
         let place = &self.places[&id];
         let claim = Claim::new(Arc::clone(&place.disk), id, ClusterId(1), &STORES).expect("free");
         let options = WalOptions { segment_bytes: 1 << 20 };
-        let (wal, recovered) =
-            Wal::open(Arc::clone(&place.disk), claim.identity(), options).expect("opens");
+        let directory = Directory::open(claim, options).expect("opens");
         let mut config = NodeConfig::new(StoreConfig::new(id));
         config.tick = Duration::from_millis(10);
         (self.set)(&mut config);
         let machine = Toy::open(&place.checkpoint, 0);
-        let node = NodeHandle::start(config, machine, claim, wal, &recovered.groups, transport);
+        let node = NodeHandle::open(config, machine, directory, transport);
         self.nodes.insert(id, node.expect("starts"));
     }
 

@@ -15,14 +15,14 @@ fn an_idle_store_gives_spare_files_back() {
     }
 
     let options = WalOptions { segment_bytes: SEGMENT_BYTES };
-    let (wal, recovered) = Wal::open(disk.clone(), claim.identity(), options).expect("opens");
+    let directory = Directory::open(claim, options).expect("opens");
     let mut config = NodeConfig::new(StoreConfig::new(id));
     config.tick = Duration::from_millis(1);
     let machine = Toy::open(&ToyCheckpoint::default(), u64::MAX);
     let allowed = Arc::clone(&machine.spare_log_bytes);
     allowed.store(9 * SEGMENT_BYTES, Ordering::Relaxed);
     let transport = Network::new().transport(id);
-    let node = NodeHandle::start(config, machine, claim, wal, &recovered.groups, transport);
+    let node = NodeHandle::open(config, machine, directory, transport);
     let node = node.expect("starts");
 
     // The log's own bound has room for one more.

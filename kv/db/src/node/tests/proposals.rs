@@ -1,13 +1,16 @@
 //! Invalid proposals, and callbacks that panic.
 
 use bytes::Bytes;
+use raft::{Entry, HardState, LogId, Run};
+use raftstore::command::{CommandKind, encode};
 use raftstore::identity::StoreFile;
 use raftstore::node::Proposal;
+use raftstore::wal::{GroupRecord, Wal, WalOptions};
 use raftstore::{StoreChange, VERSION};
 
 use super::*;
 use crate::Request;
-use crate::service::backup::salvage::sources::{Source, collect};
+use crate::salvage::sources::{Source, collect};
 
 /// Starts stores whose programs have these versions. The first leads, and no other ever campaigns.
 fn cluster<const N: usize>(versions: [u32; N], network: &Network) -> [(KvNode, SimDisk); N] {
@@ -69,16 +72,24 @@ fn a_version_that_another_store_lacks_is_refused() {
 #[test]
 fn the_state_before_a_fatal_entry_can_be_salvaged() {
     for body in fatal_bodies() {
-        // Skip the check, as earlier releases did.
         let [(node, disk)] = cluster([VERSION], &Network::new());
-        let _ticker = node.node().serve(|host| {
-            host.propose_checked(proposal(&node, body, KvCallback::new(drop)));
-            Arc::clone(node.service())
-        });
-        node.node().wait().expect_err("the entry stops it");
+        let epoch = node.node().status(RegionId::FIRST).unwrap().region.epoch;
+        node.stop().expect("it is healthy");
 
+        // Earlier releases had no check, and committed such an entry.
         let disk: Arc<dyn Disk> = disk.mount();
         let record = StoreFile::read(&*disk).unwrap().unwrap();
+        let options = WalOptions { segment_bytes: MIB };
+        let (mut wal, log) = Wal::open(Arc::clone(&disk), &record.identity(), options).unwrap();
+        let log = &log.groups[&RegionId::FIRST];
+        let data = encode(RegionId::FIRST, epoch, CommandKind::Application, &body);
+        let last = LogId::new(log.hard_state.term, log.last + 1);
+        let entries = Run::new(last.term, last.index, [Entry::normal(data)]).unwrap().into();
+        let hard_state = Some(HardState { commit: last.index, ..log.hard_state });
+        wal.append(&[GroupRecord { hard_state, ..GroupRecord::new(RegionId::FIRST, &entries) }])
+            .unwrap();
+        wal.close().unwrap();
+
         let mut notes = String::new();
         let salvaged = collect(&[Source { disk, record }], |_, note| notes += &note).unwrap();
         assert!(notes.contains("of region 1 are left out"), "{notes}");

@@ -19,7 +19,6 @@
 //! the other stores may still have.
 
 mod certificates;
-mod proxy;
 mod session;
 mod stream;
 

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -23,6 +22,7 @@ use raft::{AppendReply, Body, Entry, LogId, Message, NodeId, Run, Snapshot};
 use raftstore::codec::message::PeerMessage;
 use raftstore::identity::{Hello, Phase, Settings, Standing, Start, StoreFile};
 use raftstore::transport::frame::{self, FRAME_BYTES_MAX};
+use raftstore::transport::tls::MaybeTlsStream;
 use raftstore::wal::Lsn;
 use raftstore::{Epoch, RegionId, StoreId, VERSION};
 
@@ -183,14 +183,9 @@ impl Forger<'_> {
         Ok((sent, connections))
     }
 
-    fn connect(&self, to: usize) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(self.stores.peer_address(to))?;
-        stream.set_nodelay(true)?;
-        let stream = match self.stores.tls() {
-            Some(tls) => tls.connect(stream)?,
-            None => stream,
-        };
-        stream.set_read_timeout(Some(LONG))?;
+    fn connect(&self, to: usize) -> io::Result<MaybeTlsStream> {
+        let stream = self.stores.dial(self.stores.peer_address(to), LONG)?;
+        stream.socket().set_nodelay(true)?;
         Ok(stream)
     }
 
@@ -211,7 +206,7 @@ impl Forger<'_> {
         }
         let mut stream = self.connect(to)?;
         // The store may have closed the connection already.
-        let _ = stream.write_all(&out).and_then(|()| stream.shutdown(Shutdown::Write));
+        let _ = stream.write_all(&out).and_then(|()| stream.finish());
         let mut answer = Vec::new();
         let _ = stream.read_to_end(&mut answer);
         if let Some((head, rest)) = answer.split_first_chunk()

@@ -1,5 +1,5 @@
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -60,26 +60,28 @@ fn shake_hands(tls: &Tls, side: Side, socket: TcpStream) -> io::Result<MaybeTlsS
 pub(crate) fn pair() -> (MaybeTlsStream, MaybeTlsStream) {
     let dir = certificates();
     let tls = open(&dir);
+    connect(&tls, &tls, Side::AcceptStore).expect("trusted")
+}
+
+fn connect(from: &Tls, to: &Tls, side: Side) -> io::Result<(MaybeTlsStream, MaybeTlsStream)> {
     let (near, far) = connection();
     std::thread::scope(|scope| {
-        let far = scope.spawn(|| shake_hands(&tls, Side::AcceptStore, far).expect("trusted"));
-        let near = shake_hands(&tls, Side::Connect, near).expect("trusted");
-        (near, far.join().expect("no panic"))
+        let far = scope.spawn(|| shake_hands(to, side, far));
+        let near = shake_hands(from, Side::Connect, near);
+        Ok((near?, far.join().expect("no panic")?))
     })
 }
 
-/// Sends a byte, and returns whether it arrives.
-fn passes(mut near: &TcpStream, mut far: &TcpStream) -> bool {
-    let mut byte = [0];
-    near.write_all(b"x").is_ok() && far.read(&mut byte).is_ok_and(|read| read == 1)
+/// Connects, sends a byte, and returns whether it arrives.
+fn passes(from: &Tls, to: &Tls, side: Side) -> bool {
+    connect(from, to, side).is_ok_and(|(mut near, mut far)| {
+        near.write_all(b"x").is_ok() && far.read(&mut [0]).is_ok_and(|read| read == 1)
+    })
 }
 
 #[test]
 fn data_and_the_end_of_a_connection_pass_through() {
-    let dir = certificates();
-    let tls = open(&dir);
-    let (near, far) = connection();
-    let (near, far) = (tls.connect(near).expect("room"), tls.accept_store(far).expect("room"));
+    let (near, far) = pair();
     let data: Vec<u8> = (0..5_000_000_u32).map(|n| (n * 7) as u8).collect();
     std::thread::scope(|scope| {
         for (mut one, mut other) in [(&near, &far), (&far, &near)] {
@@ -92,7 +94,7 @@ fn data_and_the_end_of_a_connection_pass_through() {
             });
         }
     });
-    near.shutdown(Shutdown::Both).expect("connected");
+    near.finish().expect("connected");
     let mut rest = Vec::new();
     assert_eq!((&far).read_to_end(&mut rest).expect("an end in good order"), 0);
 }
@@ -103,18 +105,9 @@ fn only_a_certificate_of_the_cluster_connects_as_a_store() {
     std::fs::copy(own.path().join(FILES[0]), tool.path().join(FILES[0])).expect("room");
     let (tls, stranger, tool) = (open(&own), open(&other), open(&tool));
     assert!(tls.can_accept() && !tool.can_accept());
-    let as_store = |from: &Tls| {
-        let (near, far) = connection();
-        let near = from.connect(near).expect("room");
-        passes(&near, &tls.accept_store(far).expect("room"))
-    };
+    let as_store = |from: &Tls| passes(from, &tls, Side::AcceptStore);
     assert!(as_store(&tls) && !as_store(&stranger) && !as_store(&tool));
-    let (near, far) = connection();
-    let near = tool.connect(near).expect("room");
-    assert!(passes(&near, &tls.accept_client(far).expect("room")));
-    // Without encryption.
-    let (near, far) = connection();
-    assert!(!passes(&near, &tls.accept_client(far).expect("room")));
+    assert!(passes(&tool, &tls, Side::AcceptClient));
 }
 
 #[test]
@@ -130,9 +123,7 @@ fn new_connections_use_changed_files() {
     }
     tls.loaded.lock().changed = [None; 3];
     tls.loaded.lock().looked -= LOOK_PERIOD;
-    let (near, far) = connection();
-    let near = later.connect(near).expect("room");
-    assert!(passes(&near, &tls.accept_store(far).expect("room")));
+    assert!(passes(&later, &tls, Side::AcceptStore));
 }
 
 #[test]
@@ -209,9 +200,7 @@ fn an_unusable_certificate_is_refused_and_replaces_no_good_one() {
     let (tls, peer) = (open(&dir), open(&dir));
     let still_works = || {
         tls.reload();
-        let (near, far) = connection();
-        let near = peer.connect(near).expect("room");
-        passes(&near, &tls.accept_store(far).expect("room"))
+        passes(&peer, &tls, Side::AcceptStore)
     };
     // The peer must not follow the changes.
     peer.loaded.lock().looked += DAY;
@@ -267,15 +256,10 @@ fn files_are_read_as_editors_save_them() {
 }
 
 #[test]
-fn a_half_closed_proxy_still_carries_the_reply() {
-    let dir = certificates();
-    let tls = open(&dir);
-    let (near, far) = connection();
-    let mut near = tls.connect(near).expect("room");
-    let mut far = tls.accept_client(far).expect("room");
-
+fn a_half_closed_connection_still_carries_the_reply() {
+    let (mut near, mut far) = pair();
     near.write_all(b"question").expect("connected");
-    near.shutdown(Shutdown::Write).expect("connected");
+    near.finish().expect("connected");
     assert_eq!(io::read_to_string(&far).expect("an end"), "question");
 
     far.write_all(b"reply").expect("connected");

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raftstore::disk::{DirDisk, Disk as _, LockError, Route};
+use raftstore::disk::{DirDisk, Disk as _, LockError, WriteRoute};
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
 use raftstore::wal::{Inspection, WalError, segment_id};
 
@@ -99,7 +99,7 @@ fn unfinished(names: &[String]) -> impl Fn(&str) -> bool + use<> {
 /// there must be no other files, and the log must have no entries.
 pub(crate) fn clear(path: &Path) -> Result<(), DirectoryError> {
     let io = |source| DirectoryError::Io { path: path.to_owned(), source };
-    let disk = DirDisk::open(path, Route::Written).map_err(io)?;
+    let disk = DirDisk::open_with(path, WriteRoute::Written).map_err(io)?;
     let lock =
         disk.lock(&format!("process {}", std::process::id())).map_err(|error| match error {
             LockError::Held { owner } => DirectoryError::InUse { path: path.to_owned(), owner },

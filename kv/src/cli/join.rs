@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::Receiver;
 use raftstore::StoreId;
 use raftstore::cluster::VOTERS_MIN;
-use raftstore::disk::{self, DirDisk, Disk, Route};
+use raftstore::disk::{self, DirDisk, Disk, WriteRoute};
 use raftstore::identity::{IdentityError, Phase, StoreFile};
 use raftstore::transport::account::is_loopback;
 
@@ -109,7 +109,7 @@ pub(super) fn join(
         (None, Some(address)) if !for_others.ip().is_unspecified() => address.clone(),
         _ => SocketAddr::new(ip, for_others.port()).to_string(),
     };
-    let dir = DirDisk::open(&args.data, Route::Written)?;
+    let dir = DirDisk::open_with(&args.data, WriteRoute::Written)?;
     let attempt = Attempt::begin(&dir, &mut contact, signals)?;
     let mut record = ask_to_join(&mut contact, &address, attempt.start, signals)?;
     if attempt.is_growing {

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
-use kv_db::internal::salvage::choice::Salvaged;
-use kv_db::internal::salvage::replay::ReplayError;
-use kv_db::internal::salvage::sources::{self, Source, Unusable};
-use raftstore::disk::{DirDisk, Lock, LockError, Route};
+use kv_db::salvage::choice::Salvaged;
+use kv_db::salvage::replay::ReplayError;
+use kv_db::salvage::sources::{self, Source, Unusable};
+use raftstore::disk::{DirDisk, Lock, LockError, WriteRoute};
 use raftstore::identity::{IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::wal::Inspection;
 
@@ -113,7 +113,7 @@ fn open(path: &Path) -> Result<(Source, Box<dyn Lock>), RestoreError> {
         return Err(RestoreError::NoStore(path.to_owned()));
     }
     let identity = |source| KvStartError::Identity { path: path.to_owned(), source };
-    let disk = DirDisk::open(path, Route::Written)
+    let disk = DirDisk::open_with(path, WriteRoute::Written)
         .map_err(|source| KvStartError::Directory { path: path.to_owned(), source })?;
     let lock = disk.lock_to_read().map_err(|error| match error {
         LockError::Held { owner } => identity(IdentityError::InUse { owner }),

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 
 use kv_db::internal::check_checkpoints;
 use raft::{HardState, NodeId};
-use raftstore::disk::{DirDisk, LockError, Route};
+use raftstore::disk::{DirDisk, LockError, WriteRoute};
 use raftstore::identity::{Identity, IdentityError, StoreFile};
 use raftstore::wal::{
     GroupLog, InspectedGroup, InspectedRecord, InspectedSegment, Inspection, Record, StartVerdict,
@@ -90,7 +90,7 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
     if !path.is_dir() {
         return Err(Unread::NoStore(path.clone(), String::new()));
     }
-    let disk = DirDisk::open(path, Route::Written).map_err(io)?;
+    let disk = DirDisk::open_with(path, WriteRoute::Written).map_err(io)?;
     let _lock = disk.lock_to_read().map_err(|error| match error {
         LockError::Held { owner } => Unread::InUse(path.clone(), owner),
         LockError::Io(error) => io(error),

@@ -16,7 +16,7 @@ use std::io::{self, Read, Write};
 
 use harness::processes::{LONG, wait_for};
 use kv::{KvMachine, RegionSnapshot};
-use raftstore::disk::{DirDisk, Route};
+use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::StoreFile;
 use raftstore::transport::local::Network;
 use raftstore::wal::{Wal, WalOptions};
@@ -75,7 +75,7 @@ fn a_store_that_has_joined_keeps_its_data() {
 #[test]
 fn a_backup_of_several_regions_is_restored() {
     let dir = TempDir::new().unwrap();
-    copy("5b0f033/split", &DirDisk::open(dir.path(), Route::Written).unwrap());
+    copy("5b0f033/split", &DirDisk::open_with(dir.path(), WriteRoute::Written).unwrap());
 
     let replies = [
         ("GET a:backup", "-4"),

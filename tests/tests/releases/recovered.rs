@@ -17,7 +17,7 @@ use std::path::Path;
 
 use kv::store::{KvStartError, RunningStore, StoreOptions};
 use raftstore::StoreId;
-use raftstore::disk::{DirDisk, Route};
+use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::StoreFile;
 use raftstore::transport::local::Network;
 use tempfile::TempDir;
@@ -26,7 +26,8 @@ use crate::stores::{STORES, ask, raftkv, start, unpack, unpack_stores};
 
 /// Starts a store as its file `store` describes it, without any other.
 pub(crate) fn start_alone(data: &Path) -> Result<RunningStore, KvStartError> {
-    let record = StoreFile::read(&DirDisk::open(data, Route::Written).unwrap()).unwrap().unwrap();
+    let record =
+        StoreFile::read(&DirDisk::open_with(data, WriteRoute::Written).unwrap()).unwrap().unwrap();
     let options = StoreOptions::new(
         record.store,
         record.standing.cluster,
@@ -91,7 +92,10 @@ fn store_old_may_lie_there_but_is_refused_when_it_is_put_back() {
 fn the_same_old_data_never_gives_out_a_session_id_twice() {
     let restored = || {
         let dir = TempDir::new().unwrap();
-        crate::copy("42b66ea/unsplit", &DirDisk::open(dir.path(), Route::Written).unwrap());
+        crate::copy(
+            "42b66ea/unsplit",
+            &DirDisk::open_with(dir.path(), WriteRoute::Written).unwrap(),
+        );
         (dir, "restore backup store1 --id 1 --peers 1=127.0.0.1:1")
     };
     let recovered = |release| (unpack(release), "recover store1 --yes");

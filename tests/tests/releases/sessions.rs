@@ -7,7 +7,7 @@
 //!
 //! The directories are trimmed like those of [`crate::regions`].
 
-use raftstore::disk::{DirDisk, Route};
+use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::ClusterId;
 use tempfile::TempDir;
 
@@ -37,7 +37,10 @@ fn a_cluster_of_version_12_or_13_keeps_its_data_and_its_session() {
 #[test]
 fn a_founder_that_waited_begins_its_cluster() {
     let dir = TempDir::new().unwrap();
-    copy("5034f54/waiting", &DirDisk::open(dir.path().join("store1"), Route::Written).unwrap());
+    copy(
+        "5034f54/waiting",
+        &DirDisk::open_with(dir.path().join("store1"), WriteRoute::Written).unwrap(),
+    );
     let running = start_cluster(dir.path(), ClusterId(0), &STORES);
     assert_eq!([ask(&running[1], "SET a 1"), ask(&running[0], "GET a")], ["OK", "1"]);
     running.iter().for_each(|store| store.stop().unwrap());

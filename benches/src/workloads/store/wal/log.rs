@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use crossbeam::channel::{Sender, bounded};
 use raft::{Entries, Entry, Index, LogId, Run, Term};
-use raftstore::disk::{DirDisk, Route, WriteRoute};
+use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::{ClusterId, Identity};
 use raftstore::wal::{GroupRecord, Preparer, Wal, WalOptions};
 use raftstore::{RegionId, StoreId};
@@ -117,12 +117,6 @@ impl BenchLog {
         BenchLog { wal, payloads: Payloads::new(), groups: Vec::new(), kept_max, ahead }
     }
 
-    /// Like [`BenchLog::create_with`], for the routes that use write calls.
-    #[must_use]
-    pub fn create(dir: &Path, route: Route, kept_max: u64) -> BenchLog {
-        BenchLog::create_with(dir, route.into(), kept_max)
-    }
-
     /// Appends until all segments have been recycled.
     #[must_use]
     pub fn run_in(mut self, groups: u64) -> BenchLog {
@@ -201,10 +195,4 @@ pub fn open_with(dir: &Path, route: WriteRoute) -> (Wal, u64) {
     let (wal, recovered) = opened.expect("the log opens");
     let entries = recovered.groups.values().map(|group| group.last - group.compacted.index);
     (wal, entries.sum())
-}
-
-/// Like [`open_with`], for the routes that use write calls.
-#[must_use]
-pub fn open(dir: &Path, route: Route) -> (Wal, u64) {
-    open_with(dir, route.into())
 }

@@ -201,18 +201,15 @@ impl Written {
         let stable = (stable.is_news() || promises.is_empty()).then_some(Part::Stable(stable));
         let parts = promises.into_iter().map(Part::Promise).chain(stable);
 
-        let mut parts: Vec<_> = parts.map(|part| NumberedPart { part, completes: None }).collect();
+        let mut parts: Vec<_> = parts.map(|part| Report { part, completes: None }).collect();
         parts.last_mut().expect("there is at least one part").completes = Some(number);
-        parts.into_iter().map(Report).collect()
+        parts
     }
 }
 
 #[must_use = "promises leave only when they are reported"]
 #[derive(Debug)]
-pub struct Report(pub(crate) NumberedPart);
-
-#[derive(Debug)]
-pub(crate) struct NumberedPart {
+pub struct Report {
     pub(crate) part: Part,
     /// The number of the write, if this is its last part.
     pub(crate) completes: Option<u64>,
@@ -227,7 +224,7 @@ pub(crate) enum Part {
 impl Report {
     #[must_use]
     pub fn inspect(&self) -> Inspect<'_> {
-        match &self.0.part {
+        match &self.part {
             Part::Promise(message) => Inspect::Promise(message),
             Part::Stable(stable) => Inspect::Stable(stable),
         }

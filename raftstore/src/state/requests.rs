@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use raft::Index;
 
 use super::future::{Outcome, ReplicaFuture, Slot};
-use super::proposal::Looking;
 use super::{Freshness, Look, ReplicaError, State, StateMachine, StateView};
 use crate::forward::Host;
 use crate::ids::RegionId;
@@ -192,9 +191,9 @@ impl<S: State> Requests<S> {
         let requests = Arc::downgrade(self);
         let look = Look::new(move |view| match (view, requests.upgrade()) {
             (Err(ReplicaError::Refused(why)), Some(requests)) => requests.park(read, why),
-            (view, _) => (read.look.0.call)(view),
+            (view, _) => (read.look.call)(view),
         });
-        self.host.read(RegionId::FIRST, Look(Looking { freshness, ..look.0 }));
+        self.host.read(RegionId::FIRST, Look { freshness, ..look });
     }
 
     fn park(&self, read: Read<S>, why: Refusal) {

@@ -47,7 +47,7 @@ pub struct Tail {
 type Reports = Vec<(Report, Tail)>;
 
 /// Receives all replicas of a store, or none if the store has stopped or can't read its log.
-type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send + Sync>;
+type OnReports = Box<dyn FnOnce(Vec<(Report, Tail)>) + Send>;
 
 /// What a repair asks of a store about its logs.
 #[non_exhaustive]

@@ -41,13 +41,13 @@ struct OpenRequest {
 impl Recorder {
     /// Records a client's request, such as `set x 1`, and returns its number.
     pub fn asked(&self, server: NodeId, text: &str) -> u64 {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let requests = &mut recording.requests;
         requests.count += 1;
         let request = requests.count;
         let open = OpenRequest {
             server,
-            region: self.0.region,
+            region: self.region,
             text: text.to_owned(),
             placed: None,
             is_ambiguous: false,
@@ -56,7 +56,7 @@ impl Recorder {
 
         let more = json!({ "client": "asks", "request": request });
         recording.push_in(
-            self.0.region,
+            self.region,
             Some(server),
             &format!("A client asks {server:?}: {text}"),
             more,
@@ -67,19 +67,19 @@ impl Recorder {
     /// Sets the proposals that wait on a server, oldest first. Each has the text of its request,
     /// and they are shown from the server's next [`Recorder::step`] on.
     pub fn set_proposals(&self, id: NodeId, proposals: impl IntoIterator<Item = (LogId, String)>) {
-        self.0.recording.lock().set_proposals(self.replica(id), proposals.into_iter().collect());
+        self.recording.lock().set_proposals(self.replica(id), proposals.into_iter().collect());
     }
 
     /// Records the answer to a request, and the rule behind it. `detail` may be empty. Record the
     /// server's step first, since its state explains the answer.
     pub fn answered(&self, request: u64, answer: &ClientAnswer, detail: &str) {
-        self.0.recording.lock().answer(request, answer, detail);
+        self.recording.lock().answer(request, answer, detail);
     }
 
     /// Notes that a server has done all its work. If it has stepped down and its proposals are
     /// still waiting, this records why, once.
     pub fn idle(&self, id: NodeId) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let Some(view) = recording.servers.get(&self.replica(id)) else { return };
         let is_leader = view.role == Some(RoleKind::Leader);
         let details = recording.details.entry(self.replica(id)).or_default();
@@ -100,7 +100,7 @@ impl Recorder {
         };
         let reason = answers::still_waiting(id, *oldest);
         let why = recording.because(&reason);
-        recording.push_in(self.0.region, Some(id), &text, json!({ "why": why }));
+        recording.push_in(self.region, Some(id), &text, json!({ "why": why }));
     }
 }
 
@@ -109,8 +109,8 @@ impl Recorder {
 impl Recorder {
     /// Like [`Recorder::set_proposals`], for entries that [`Recorder::entries`] has described.
     pub fn set_proposed_entries(&self, id: NodeId, entries: Vec<LogId>) {
-        let mut recording = self.0.recording.lock();
-        let text = |at: LogId| recording.entries.get(&entry_name(self.0.region, at)).cloned();
+        let mut recording = self.recording.lock();
+        let text = |at: LogId| recording.entries.get(&entry_name(self.region, at)).cloned();
         let proposals = entries.into_iter().map(|at| (at, text(at).unwrap_or_default())).collect();
         recording.set_proposals(self.replica(id), proposals);
     }
@@ -118,11 +118,11 @@ impl Recorder {
     /// Keeps an answer until [`Recorder::flush_answers`]. A callback runs in the middle of an
     /// event, when the state that explains it hasn't been recorded yet.
     pub fn queue_answer(&self, request: u64, answer: ClientAnswer, detail: String) {
-        self.0.recording.lock().requests.queued.push((request, answer, detail));
+        self.recording.lock().requests.queued.push((request, answer, detail));
     }
 
     pub fn flush_answers(&self) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         for (request, answer, detail) in std::mem::take(&mut recording.requests.queued) {
             recording.answer(request, &answer, &detail);
         }

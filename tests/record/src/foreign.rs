@@ -13,7 +13,7 @@ use super::{Recorder, Trigger};
 impl Recorder {
     /// Adds a message that is sent with the next event, and returns its number.
     pub fn foreign_sent(&self, from: u64, to: u64, term: Term, kind: &str, text: String) -> usize {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let (text, sent) = (words::clip(text), recording.events.len());
         recording.messages.push(json!({
             "from": from, "to": to, "term": term, "kind": kind, "text": text, "sent": sent,
@@ -29,7 +29,7 @@ impl Recorder {
         sent: &[usize],
         view: Option<ServerView>,
     ) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let is_known = view.is_some();
         let mut view = view.unwrap_or_default();
         view.role.get_or_insert(RoleKind::Follower);
@@ -67,7 +67,7 @@ impl Recorder {
     /// Like [`Recorder::violated`]. The page keeps the entry with the index `culprit` in view,
     /// and shows the message with this number.
     pub fn foreign_violated(&self, what: &str, culprit: Option<u64>, message: Option<usize>) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let mut more = json!({ "violation": true, "culprit": culprit });
         if let Some(number) = message {
             more["message"] = recording.place(number).into();
@@ -77,7 +77,7 @@ impl Recorder {
 
     pub fn foreign_asked(&self, id: NodeId, request: u64, text: &str) {
         let text = words::clip(format!("A client asks {id:?}: {text}"));
-        self.0.recording.lock().push(
+        self.recording.lock().push(
             Some(id),
             &text,
             json!({ "client": "asks", "request": request }),
@@ -86,10 +86,6 @@ impl Recorder {
 
     pub fn foreign_answered(&self, id: NodeId, request: u64, answer: &str, text: &str) {
         let more = json!({ "client": "told", "request": request, "answer": answer });
-        self.0.recording.lock().push(
-            Some(id),
-            &words::clip(format!("{id:?} answers {text}")),
-            more,
-        );
+        self.recording.lock().push(Some(id), &words::clip(format!("{id:?} answers {text}")), more);
     }
 }

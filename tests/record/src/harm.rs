@@ -13,7 +13,7 @@ use super::{Recorder, Recording, entry_name};
 impl Recorder {
     /// Describes the harm after the last event, if there is any.
     pub fn harm(&self) -> Option<String> {
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         let mut acknowledged = recording.requests.acknowledged.iter();
         recording.two_leaders().or_else(|| acknowledged.find_map(|it| recording.loss_of(*it)))
     }

@@ -13,7 +13,7 @@ const KEYS_SHOWN: usize = 8;
 impl Recorder {
     /// Makes the recording include keys. Most don't, since their pages can't show them.
     pub fn follow_keys(&self) {
-        self.0.recording.lock().follows_keys = true;
+        self.recording.lock().follows_keys = true;
     }
 
     /// Notes a store's keys, to be shown from its next [`Recorder::step`] on. `read` returns at most
@@ -24,7 +24,7 @@ impl Recorder {
         applied: Index,
         read: impl FnOnce(usize) -> (Vec<[String; 2]>, u64),
     ) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         if !recording.follows_keys {
             return;
         }

@@ -139,10 +139,7 @@ pub struct Recording {
 
 /// Records a run. All clones write to the same recording.
 #[derive(Clone, Debug)]
-pub struct Recorder(Handle);
-
-#[derive(Clone, Debug)]
-struct Handle {
+pub struct Recorder {
     recording: Arc<Mutex<Recording>>,
     /// The region of the servers, messages and entries that this clone records.
     region: u64,
@@ -156,27 +153,27 @@ impl Default for Recorder {
 
 impl Recorder {
     pub fn set_line(&self, line: usize) {
-        self.0.recording.lock().line = line;
+        self.recording.lock().line = line;
     }
 
     /// Creates a recorder that leaves out some of the events, counted from 0.
     pub fn without(gap: Range<usize>) -> Recorder {
         let recording = Recording { gap, ..Recording::default() };
-        Recorder(Handle { recording: Arc::new(Mutex::new(recording)), region: 1 })
+        Recorder { recording: Arc::new(Mutex::new(recording)), region: 1 }
     }
 
     pub fn set_time(&self, time: u64) {
-        self.0.recording.lock().time = Some(time);
+        self.recording.lock().time = Some(time);
     }
 
     /// Sets the ticks of the server that acts next.
     pub fn set_ticks(&self, ticks: u64) {
-        self.0.recording.lock().ticks = Some(ticks);
+        self.recording.lock().ticks = Some(ticks);
     }
 
     /// Records a command that affects the entire cluster.
     pub fn command(&self, time: u64, text: &str) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         recording.time = Some(time);
         recording.script.push(text.to_owned());
         recording.line = recording.script.len() + 1;
@@ -185,11 +182,11 @@ impl Recorder {
 
     /// Records a violation.
     pub fn violated(&self, what: &str) {
-        self.0.recording.lock().push(None, what, json!({ "violation": true }));
+        self.recording.lock().push(None, what, json!({ "violation": true }));
     }
 
     pub fn stopped(&self, id: NodeId, how: &str) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let mut stopped = Vec::new();
         for (replica, server) in recording.servers.iter_mut().filter(|(it, _)| it.store == id) {
             server.stop();
@@ -208,24 +205,24 @@ impl Recorder {
 
     /// Adds a message that is sent with the next event, and returns its number.
     pub fn sent(&self, message: &Message) -> usize {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let text = words::message(message);
         let (from, to) = (message.from.get(), message.to.get());
         let (kind, sent) = (words::kind(&message.body), recording.events.len());
         recording.messages.push(json!({
             "from": from, "to": to, "term": message.term, "kind": kind, "text": text, "sent": sent,
-            "region": (self.0.region != 1).then_some(self.0.region),
+            "region": (self.region != 1).then_some(self.region),
         }));
         recording.types.insert(kind, MessageKind::of(&message.body).name());
         recording.bodies.push(message.clone());
         let number = recording.take_off();
-        recording.sent.entry(self.0.region).or_default().push(number);
+        recording.sent.entry(self.region).or_default().push(number);
         number
     }
 
     /// Adds a copy of a message, and returns its number.
     pub fn copied(&self, message: usize) -> usize {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let at = recording.place(message);
         let (copy, body) = (recording.messages[at].clone(), recording.bodies[at].clone());
         recording.messages.push(copy);
@@ -240,12 +237,12 @@ impl Recorder {
 
     /// Marks a message as lost.
     pub fn lost_at_once(&self, message: usize) {
-        self.0.recording.lock().end(message)["lost"] = true.into();
+        self.recording.lock().end(message)["lost"] = true.into();
     }
 
     /// Records that the network loses a message.
     pub fn lost(&self, message: usize) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let lost = recording.end(message);
         lost["lost"] = true.into();
         let text = words::lost(lost);
@@ -257,23 +254,23 @@ impl Recorder {
     /// Records a client's request to a server, or the response.
     pub fn client(&self, server: NodeId, text: &str, is_told: bool) {
         let client = if is_told { "told" } else { "asks" };
-        self.0.recording.lock().push(Some(server), text, json!({ "client": client }));
+        self.recording.lock().push(Some(server), text, json!({ "client": client }));
     }
 
     /// Records a change in the network. `cuts` contains all directions in which messages are
     /// dropped from now on.
     pub fn network(&self, text: &str, cuts: &[(u64, u64)]) {
-        self.0.recording.lock().push(None, text, json!({ "cuts": cuts }));
+        self.recording.lock().push(None, text, json!({ "cuts": cuts }));
     }
 
     /// Adds a note that isn't about any particular server.
     pub fn note(&self, text: &str) {
-        self.0.recording.lock().push(None, text, json!({}));
+        self.recording.lock().push(None, text, json!({}));
     }
 
     /// Marks the last event as an injected fault.
     pub fn mark_fault(&self) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let is_shown = !recording.gap.contains(&recording.count.wrapping_sub(1));
         if let Some(event) = recording.events.last_mut().filter(|_| is_shown) {
             event["fault"] = true.into();
@@ -282,15 +279,15 @@ impl Recorder {
 
     /// Records an injected fault that has no other event.
     pub fn fault(&self, text: &str) {
-        self.0.recording.lock().push(None, text, json!({ "fault": true }));
+        self.recording.lock().push(None, text, json!({ "fault": true }));
     }
 
     /// Notes a server's nextIndex for each member, to be shown from its next [`Recorder::step`] on.
     /// Only a leader has any.
     pub fn set_next(&self, raw: &RawNode) {
         let progress = raw.status().progress;
-        let mut recording = self.0.recording.lock();
-        let store = |peer| recording.store_of(self.0.region, peer);
+        let mut recording = self.recording.lock();
+        let store = |peer| recording.store_of(self.region, peer);
         let mut next: Vec<_> = progress.iter().map(|(id, pr)| (store(*id), pr.next)).collect();
         next.sort_unstable();
 
@@ -305,9 +302,9 @@ impl Recorder {
 
     /// Like [`Recorder::ready`], for callers that only see its parts. Several calls add up.
     pub fn ready_parts(&self, id: NodeId, parts: &ReadyParts<'_>) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let replica = self.replica(id);
-        let store = |peer| recording.store_of(self.0.region, peer);
+        let store = |peer| recording.store_of(self.region, peer);
         let on_disk = recording.servers.get(&replica).map(|view| view.promised).unwrap_or_default();
         let handed = recording.details.get(&replica).and_then(|details| details.handed);
         let described = parts.describe(id, handed.unwrap_or(on_disk), &store);
@@ -324,16 +321,16 @@ impl Recorder {
         entries: impl Iterator<Item = EntryRef<'a>>,
         describe: impl Fn(&Entry) -> String,
     ) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         for entry in entries {
-            let name = entry_name(self.0.region, entry.id);
+            let name = entry_name(self.region, entry.id);
             recording.entries.entry(name).or_insert_with(|| describe(entry.entry));
         }
     }
 
     /// Records all servers as they are at the start.
     pub fn started(&self, views: Vec<(NodeId, ServerView)>) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let text = match &views[..] {
             [(id, _)] => format!("{id:?} starts"),
             _ => format!("{} servers start", views.len()),
@@ -346,9 +343,9 @@ impl Recorder {
 
     /// Records an event, with the state of the server after it.
     pub fn step(&self, id: NodeId, input: Trigger, view: ServerView) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let replica = self.replica(id);
-        let sent = recording.take_sent(self.0.region);
+        let sent = recording.take_sent(self.region);
         let details = recording.details.entry(replica).or_default();
         details.handed = details.handed.filter(|_| input != Trigger::Restart);
         let ready_title = details.ready_title();
@@ -366,7 +363,7 @@ impl Recorder {
         let is_new = known.is_none();
         let before = known.unwrap_or_default();
         // A new replica has done nothing to get its state.
-        let is_opened = is_new && input != Trigger::Restart && self.0.region != 1;
+        let is_opened = is_new && input != Trigger::Restart && self.region != 1;
         let opened = || ServerView { role: Some(RoleKind::Follower), ..view.clone() };
         let before = if is_opened { opened() } else { before };
         let mut effects = words::changes(id, &before, &view);
@@ -429,14 +426,14 @@ impl Recorder {
         if effects.len() > 1 {
             more["effects"] = effects.iter().map(|effect| effect.text.as_str()).collect();
         }
-        recording.push_in(self.0.region, Some(id), &text, more);
+        recording.push_in(self.region, Some(id), &text, more);
     }
 
     /// Drops all events so far, unless the recording has a gap. `cuts` is as in
     /// [`Recorder::network`]. Public for the harness; any release may remove this.
     #[doc(hidden)]
     pub fn clear(&self, cuts: &[(u64, u64)]) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         if !recording.gap.is_empty() {
             return;
         }
@@ -453,12 +450,12 @@ impl Recorder {
     }
 
     pub fn count(&self) -> usize {
-        self.0.recording.lock().count
+        self.recording.lock().count
     }
 
     /// Returns the recording as JSON, including the script (`text`).
     pub fn data(&self, title: &str, text: &str) -> Value {
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         #[cfg(feature = "rules")]
         let rules: BTreeMap<_, _> =
             recording.rules.iter().map(|name| (*name, rules::rule(name))).collect();
@@ -480,7 +477,7 @@ impl Recorder {
     }
 
     fn replica(&self, store: NodeId) -> Replica {
-        Replica { region: self.0.region, store }
+        Replica { region: self.region, store }
     }
 }
 

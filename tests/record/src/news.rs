@@ -18,7 +18,7 @@ pub struct Bookmark {
 #[doc(hidden)]
 impl Recorder {
     pub fn bookmark(&self) -> Bookmark {
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         Bookmark {
             events: recording.events.len(),
             messages: recording.messages.len(),
@@ -29,7 +29,7 @@ impl Recorder {
 
     /// Returns what [`Recorder::data`] has gained. Messages come by position, since they can change.
     pub fn news(&self, since: &Bookmark) -> Value {
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         let places = since.flying.iter().copied().chain(since.messages..recording.messages.len());
         let message = |at: usize| Some((at.to_string(), json!(row(recording.messages.get(at)?))));
         json!({
@@ -42,6 +42,6 @@ impl Recorder {
 
     /// Returns the position of a message in the data.
     pub fn place(&self, message: usize) -> usize {
-        self.0.recording.lock().place(message)
+        self.recording.lock().place(message)
     }
 }

@@ -19,23 +19,23 @@ use super::{Recorder, Trigger};
 impl Recorder {
     /// Returns a recorder for the servers, messages and entries of a region.
     pub fn of_region(&self, region: u64) -> Recorder {
-        Recorder(super::Handle { region, ..self.0.clone() })
+        Recorder { region, ..self.clone() }
     }
 
     /// Returns the regions in which a store has had a replica, or has messages to send.
     pub fn regions_on(&self, store: NodeId) -> Vec<RegionId> {
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         let open = recording.servers.keys().filter(|it| it.store == store).map(|it| it.region);
         open.chain(recording.sent.keys().copied()).map(RegionId).collect()
     }
 
     pub fn region_of(&self, message: usize) -> RegionId {
-        RegionId(self.0.recording.lock().region_of(message))
+        RegionId(self.recording.lock().region_of(message))
     }
 
     /// Returns whether a replica was quiet at its last step, and has handed out nothing since.
     pub fn is_at_rest(&self, store: NodeId) -> bool {
-        let details = &self.0.recording.lock().details;
+        let details = &self.recording.lock().details;
         details.get(&self.replica(store)).is_some_and(|it| it.is_quiet() && it.ready.is_empty())
     }
 
@@ -43,13 +43,13 @@ impl Recorder {
     pub fn set_locks(&self, commit: LogId, locks: &[(RegionId, Index)]) {
         if !locks.is_empty() {
             let locks = locks.iter().map(|(region, index)| (region.0, *index)).collect();
-            self.0.recording.lock().commits.insert((self.0.region, commit), locks);
+            self.recording.lock().commits.insert((self.region, commit), locks);
         }
     }
 
     /// Notes the region as a store knows it, to be shown from its next [`Recorder::step`] on.
     pub fn set_range(&self, store: NodeId, peer: NodeId, region: &Arc<Region>, is_quiet: bool) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let details = recording.details.entry(self.replica(store)).or_default();
         let known = details.region.replace(Arc::clone(region));
         if known.as_ref() == Some(region) && details.is_quiet() == is_quiet {
@@ -58,17 +58,17 @@ impl Recorder {
 
         let peers = region.peers.iter().filter_map(|it| Some((it.id, NodeId::new(it.store.0)?)));
         for (peer, store) in peers.chain([(peer, store)]) {
-            recording.stores.insert((self.0.region, peer), store);
+            recording.stores.insert((self.region, peer), store);
         }
         let is_first = region.id == RegionId::FIRST;
-        recording.regions.extend((!is_first).then_some(self.0.region));
+        recording.regions.extend((!is_first).then_some(self.region));
 
         let now = RangeView {
             bounds: [&region.start_key, &region.end_key]
                 .map(|key| String::from_utf8_lossy(key).into_owned()),
             keys: keys(region),
             version: region.epoch.version,
-            members: members(&region.conf, |peer| recording.store_of(self.0.region, peer)),
+            members: members(&region.conf, |peer| recording.store_of(self.region, peer)),
             is_quiet,
         };
         let details = recording.details.entry(self.replica(store)).or_default();
@@ -78,16 +78,16 @@ impl Recorder {
 
     /// Replaces the peers in a view by their stores. In the first region, both have the same ids.
     pub fn name_stores(&self, view: &mut ServerView) {
-        if self.0.region == 1 {
+        if self.region == 1 {
             return;
         }
 
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         let single = [&mut view.vote, &mut view.leader, &mut view.promised.vote];
         let matched = view.matched.iter_mut().map(|(peer, _)| peer);
         let voters = view.votes.iter_mut().map(|(peer, _)| peer);
         for peer in single.into_iter().flatten().chain(matched).chain(voters) {
-            *peer = recording.store_of(self.0.region, *peer);
+            *peer = recording.store_of(self.region, *peer);
         }
         view.matched.sort_unstable();
         // The range has them by their stores.
@@ -102,7 +102,7 @@ impl Recorder {
             return Some("new voters only".to_owned());
         }
 
-        let recording = self.0.recording.lock();
+        let recording = self.recording.lock();
         let changes = changes.iter().map(|change| {
             let kind = match change.kind {
                 ConfChangeKind::AddNode => "voter",
@@ -110,14 +110,14 @@ impl Recorder {
                 ConfChangeKind::RemoveNode => "remove",
                 ConfChangeKind::UpdateNode => "update",
             };
-            format!("{kind} {:?}", recording.store_of(self.0.region, change.node))
+            format!("{kind} {:?}", recording.store_of(self.region, change.node))
         });
         Some(changes.collect::<Vec<_>>().join(", "))
     }
 
     /// Like [`Recorder::step`], for a running store that has no open replica of the region.
     pub fn step_closed(&self, store: NodeId, input: Trigger) {
-        let mut recording = self.0.recording.lock();
+        let mut recording = self.recording.lock();
         let replica = self.replica(store);
         let (mut effects, mut more) = (Vec::new(), json!({}));
 
@@ -132,13 +132,13 @@ impl Recorder {
             more["message"] = recording.place(number).into();
             effects.push(words::received(recording.end(number)).text + ", but has no open replica");
         }
-        let sent = recording.take_sent(self.0.region);
+        let sent = recording.take_sent(self.region);
         let sent = sent.iter().map(|number| &recording.messages[recording.place(*number)]);
         effects.extend(words::sends(sent).into_iter().map(|effect| effect.text));
 
         if !effects.is_empty() {
             recording.push_in(
-                self.0.region,
+                self.region,
                 Some(store),
                 &format!("{store:?} {}", list(&effects)),
                 more,

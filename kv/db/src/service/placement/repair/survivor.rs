@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use raft::{LogId, NodeId};
 use raftstore::store::internal::{Contact, Report, Tail, TailOrder};
 use raftstore::{Refusal, RegionId, StoreId};
@@ -25,10 +24,9 @@ impl Repairs {
         };
 
         // The loop reports after the fence, so it has taken all that the lost stores have sent.
-        // Its input must be `Sync`, hence the mutex.
-        let (repairs, callback) = (Arc::clone(self), Mutex::new(callback));
+        let repairs = Arc::clone(self);
         self.context.host.tails(TailOrder::Report(Box::new(move |reports| {
-            callback.into_inner().answer(repairs.inventory(fenced, reports).map(|it| it.wrap()));
+            callback.answer(repairs.inventory(fenced, reports).map(|it| it.wrap()));
         })));
     }
 

@@ -100,7 +100,7 @@ impl Server {
 
     /// Does the work that all inputs since the last call have caused.
     ///
-    /// Shipped: `run` in `raftstore/src/node/ready_loop.rs`.
+    /// Shipped: `run` in `raftstore/src/node/ready_loop/mod.rs`.
     fn handle_ready(&mut self, network: &mut Vec<Message>) -> Fallible {
         let ready = self.raw.ready();
 

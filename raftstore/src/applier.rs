@@ -568,7 +568,7 @@ mod tests {
         tasks.insert(1, Task::Read { region: R1, index: 1, queries: vec![answers.asker(0)] });
 
         let mut reports = Vec::new();
-        for task in crate::node::control::join_batches(tasks) {
+        for task in crate::node::ready_loop::control::join_batches(tasks) {
             applier.run(task, &mut reports);
         }
         let ends = reports.iter().map(|it| Some(it.applied.as_ref()?.last()?.index));
@@ -608,7 +608,7 @@ mod tests {
             let tasks =
                 applies_of(5, &check).into_iter().map(|apply| Task::Apply { region: R1, apply });
             let tasks = if is_joined {
-                crate::node::control::join_batches(tasks.collect())
+                crate::node::ready_loop::control::join_batches(tasks.collect())
             } else {
                 tasks.collect()
             };

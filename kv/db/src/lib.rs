@@ -40,6 +40,7 @@
 //! | `persist` | checkpoints, snapshots and recovery |
 //! | [`machine`] | applies entries, answers proposals, and executes reads |
 //! | `redis` | Redis's commands and scripts, without a connection |
+//! | `salvage` | makes a backup from the directories of a cluster that can't start |
 //! | [`service`] | what a store decides outside of Raft: routing, admission, transactions, placement |
 //! | [`client`] | sessions and retries, over any link |
 //! | [`node`] | runs a store on threads |
@@ -64,6 +65,8 @@ mod directory;
 mod heap;
 mod persist;
 mod redis;
+#[doc(hidden)]
+pub mod salvage;
 
 pub use client::Client;
 pub use command::answer::{self, Answer, Error};

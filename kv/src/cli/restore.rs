@@ -29,8 +29,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kv_db::internal::salvage::replay::READ_BYTES;
 use kv_db::internal::{self, BlockError, WriteError, fill};
+use kv_db::salvage::replay::READ_BYTES;
 use raft::{Index, LogId};
 use raftstore::disk::{DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::control::join_batches;
 use super::handle::NodeInner;
-use super::input::Input;
-use super::stages::Sample;
+use super::monitor::stages::Sample;
+use super::ready_loop::control::join_batches;
+use super::ready_loop::input::Input;
 use super::{NodeError, now};
 use crate::applier::{Applier, Task};
 use crate::machine::Machine;

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::apply::{SharedApplier, apply};
 use super::handle::NodeInner;
-use super::input::{Input, Urgency};
-use super::log_writer::LogWriter;
+use super::ready_loop::input::{Input, Urgency};
+use super::ready_loop::log_writer::LogWriter;
 use super::ready_loop::{self, ReadyLoop};
 use super::workers::{Worker, Workers, catch_panic, keep_files, prepare_segments, read_ahead};
 use super::{NodeConfig, NodeError, NodeResult, RESTORE_PERIOD, snapshots};

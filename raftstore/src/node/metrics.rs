@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::stages::StageCounts;
+use super::monitor::stages::StageCounts;
 use crate::store::Counters;
 use crate::wal::{LogRoom, WalStats};
 

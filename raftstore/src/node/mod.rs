@@ -54,26 +54,14 @@
 //! the process, and no store ends with them.
 
 mod apply;
-pub mod control;
 pub(crate) mod election;
 mod handle;
 mod host;
-pub(crate) mod input;
-mod leaders;
 pub(crate) mod lifecycle;
-mod log_writer;
-pub(crate) mod loop_state;
-mod members;
 pub mod metrics;
 mod monitor;
-mod pacing;
-mod polling;
-mod ready_loop;
+pub mod ready_loop;
 mod snapshots;
-mod stages;
-mod stores;
-mod turns;
-mod watch;
 mod workers;
 
 use std::io;
@@ -94,8 +82,8 @@ pub use crate::forward::{Proposal, Service};
 pub use crate::pass::Pass;
 pub use handle::NodeHandle;
 pub use host::Ticker;
-pub use stores::StoreStatus;
-pub use watch::{ClusterView, ClusterWatch};
+pub use monitor::stores::StoreStatus;
+pub use monitor::watch::{ClusterView, ClusterWatch};
 
 /// The interval at which we save [`crate::identity`].
 const SAVE_PERIOD: Duration = Duration::from_secs(5);

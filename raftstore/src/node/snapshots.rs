@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::NodeError;
 use super::handle::NodeInner;
-use super::input::Input;
+use super::ready_loop::input::Input;
 use crate::codec::message::PeerMessage;
 use crate::disk::is_full;
 use crate::machine::{Machine, SnapshotSource};

@@ -21,6 +21,7 @@ use raft::{
 };
 use tempfile::TempDir;
 
+use super::ready_loop::input::Input;
 use super::*;
 use crate::codec::message::PeerMessage;
 use crate::disk::sim::Fault;
@@ -154,7 +155,7 @@ impl Cluster {
 
     fn finish(mut self) {
         let nodes = std::mem::take(&mut self.nodes);
-        nodes.values().for_each(|node| node.0.tell(input::Input::Stop));
+        nodes.values().for_each(|node| node.0.tell(Input::Stop));
         for node in nodes.values() {
             // If the test expects an error, it has already checked it.
             let _ = node.wait();
@@ -384,7 +385,7 @@ fn a_store_that_finds_its_end_in_the_entry_of_a_repair_is_given_up() {
     let body = Body::AppendEntries { prev: LogId::ZERO, commit: 1, entries };
     let message = Message { from, to, term: 1, body };
     let message = PeerMessage { region: R1, epoch: EPOCH, room: u64::MAX, message };
-    node.0.tell(input::Input::Raft(STORES[0], vec![message]));
+    node.0.tell(Input::Raft(STORES[0], vec![message]));
 
     wait("its end", || node.is_ended().then_some(()));
     assert!(matches!(node.wait(), Err(NodeError::Forgotten(Forgotten::GivenUp))));
@@ -422,7 +423,7 @@ fn a_machine_that_panics_or_halts_ends_its_store() {
     // The region is stored in two places, and they should agree.
     let data =
         crate::command::encode(RegionId(9), EPOCH, crate::command::CommandKind::Application, b"x");
-    let input = input::Input::Propose { region: R1, epoch: EPOCH, data, callback };
+    let input = Input::Propose { region: R1, epoch: EPOCH, data, callback };
     cluster.nodes[&leader].0.tell(input);
     // The others have the same problem, but may not hear that the entry is committed.
     let error = cluster.nodes[&leader].wait().expect_err("its machine halts");
@@ -537,7 +538,7 @@ fn a_stopping_leader_replies_until_the_next_one_has_announced_itself() {
         }
         true
     }));
-    old.0.tell(input::Input::Stop);
+    old.0.tell(Input::Stop);
     for id in 0..20 {
         cluster.must_apply(&STORES[1..], "next");
         assert_eq!(other.request(STORES[0], id, Bytes::new()), Ok(()));

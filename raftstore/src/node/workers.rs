@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use super::apply::{ApplierInput, SharedApplier};
 use super::handle::NodeInner;
-use super::input::Input;
+use super::ready_loop::input::Input;
 use super::{NodeError, NodeResult, RESTORE_PERIOD, SAVE_PERIOD};
 use crate::disk::is_full;
 use crate::machine::Machine;

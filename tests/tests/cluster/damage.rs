@@ -1,7 +1,7 @@
 //! A store finds its log damaged while it runs.
 
 use harness::cluster::Cluster;
-use kv_db::internal::salvage::sources::{Source, collect};
+use kv_db::salvage::sources::{Source, collect};
 use raftstore::identity::StoreFile;
 use raftstore::wal::segment_id;
 use raftstore::{RegionId, StoreId};

@@ -157,7 +157,8 @@ fn the_step_function_of_a_store_is_pure() {
         assert!(step.len() < before, "there is no {shell}");
     }
 
-    let pure = ["/control.rs", "/input.rs", "/loop_state.rs", "/pacing.rs", "/stages.rs"];
+    let pure =
+        ["/control.rs", "/input.rs", "/state.rs", "/write.rs", "/group_commit.rs", "/stages.rs"];
     let decides = |path: &str| pure.iter().any(|name| path.ends_with(name));
     step.extend(sources("raftstore/src/node").into_iter().filter(|(path, _)| decides(path)));
 

@@ -13,7 +13,7 @@ use crate::command::Op;
 use crate::command::answer::Error;
 use crate::directory::{Standing, Zone};
 use crate::machine::callback::KvCallback;
-use crate::service::placement::repair::Appraisal;
+use crate::service::repair::Appraisal;
 use crate::service::router::admin::Goal;
 use crate::service::router::transfer::Transfer;
 

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_db::internal::load_backup;
-use kv_db::internal::salvage::choice::Salvaged;
-use kv_db::internal::salvage::sources::{Source, Unusable, collect};
-use kv_db::internal::salvage::warning::{KeyRange, Risk, Warning};
+use kv_db::salvage::choice::Salvaged;
+use kv_db::salvage::sources::{Source, Unusable, collect};
+use kv_db::salvage::warning::{KeyRange, Risk, Warning};
 use kv_db::{Cf, RegionSnapshot};
 use raftstore::StoreId;
 use raftstore::disk::sim::Crash;

@@ -19,7 +19,7 @@ use std::mem;
 use raftstore::disk::sim::Crash;
 use raftstore::internal::{Urgency, Work};
 use raftstore::machine::Machine;
-use raftstore::node::control::{
+use raftstore::node::ready_loop::control::{
     FULL_DISK_PAUSE_MICROS, Input, LONG_WORK_MICROS, Taken, join_batches,
 };
 use raftstore::snapshot::{HashState, incoming};

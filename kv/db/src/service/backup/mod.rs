@@ -9,10 +9,9 @@
 //!    since it would have held a lock. Clients only wait until this point.
 //! 3. The views are fetched one page at a time, and [flattened](crate::machine::flatten).
 //!
-//! If the cluster can't be started any more, [`salvage`] makes a backup from its directories.
+//! If the cluster can't be started any more, [`salvage`](crate::salvage) makes a backup from its directories.
 
 pub(crate) mod download;
-pub mod salvage;
 
 use std::sync::Arc;
 use std::time::Duration;

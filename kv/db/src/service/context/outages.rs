@@ -11,11 +11,11 @@ use std::time::Duration;
 use raftstore::{Refusal, Region, RegionId, StoreId};
 
 use super::Context;
-use super::census::Census;
 use super::life::Doubt;
 use crate::command::answer::Error;
 use crate::directory::{Change, Directory};
 use crate::machine::callback::KvCallback;
+use crate::service::health::table::Census;
 
 /// An error shows at most this much of the key at which a region starts or ends.
 const BOUND_BYTES_SHOWN: usize = 64;

@@ -29,7 +29,7 @@ pub(crate) use self::repair::shortages;
 use super::stores::{Overview, REGION_BYTES, Store, Stores};
 use crate::directory::{Crowding, Row, Zones};
 use crate::machine::MERGE_BYTES_MAX;
-use crate::service::context::census::Trouble;
+use crate::service::health::table::Trouble;
 
 /// The most orders of each kind in one plan.
 const TRANSFERS_MAX: usize = 64;

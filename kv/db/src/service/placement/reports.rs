@@ -8,8 +8,8 @@ use raftstore::{Region, RegionId, StoreId};
 use super::Placement;
 use crate::command::Cf;
 use crate::directory::{Directory, Zone};
-use crate::service::context::census::{Census, Trouble};
 use crate::service::context::life::Doubt;
+use crate::service::health::table::{Census, Trouble};
 use crate::service::placement::planner;
 use crate::service::placement::stores::{Shortage, Stores};
 

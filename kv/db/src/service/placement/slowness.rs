@@ -26,8 +26,8 @@ use raftstore::{RegionId, StoreId};
 
 use super::round_trips::RoundTrips;
 use crate::directory::Zones;
-use crate::service::context::beat::Vitals;
-use crate::service::context::census::Census;
+use crate::service::health::beat::Vitals;
+use crate::service::health::table::Census;
 
 /// A slow store takes this many times as long as most of the others do, or as one of two.
 const FACTOR: u64 = 8;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use raftstore::{Region, RegionId, StoreId};
 
 use crate::directory::{Directory, Row, Standing};
-use crate::service::context::beat::Lead;
-use crate::service::context::census::{Census, Trouble};
+use crate::service::health::beat::Lead;
+use crate::service::health::table::{Census, Trouble};
 
 /// The memory that a replica takes besides its data.
 pub const REGION_BYTES: u64 = 16 << 10;

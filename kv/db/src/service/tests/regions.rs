@@ -4,7 +4,7 @@ use super::*;
 use crate::command::step::Step;
 use crate::directory::tests::Book;
 use crate::machine::tests::rig::Rig;
-use crate::service::context::beat::Lead;
+use crate::service::health::beat::Lead;
 
 #[test]
 fn a_follower_reports_a_split_if_the_parent_has_no_leader() {

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::step::Step;
 use crate::directory::Change;
 use crate::directory::tests::{Book, stores};
-use crate::service::context::beat::StoreReport;
+use crate::service::health::beat::StoreReport;
 use crate::service::placement::stores::REGION_BYTES;
 
 /// Returns a split and a move that each add a replica to store 3, which has room for one.

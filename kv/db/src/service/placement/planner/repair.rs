@@ -12,7 +12,7 @@ use raftstore::StoreId;
 
 use super::Planner;
 use crate::directory::Row;
-use crate::service::context::census::Trouble;
+use crate::service::health::table::Trouble;
 use crate::service::placement::stores::{NoRoom, Overview, Shortage, Store};
 
 /// Returns what keeps each store from losing its regions, or else what it lacks itself for a

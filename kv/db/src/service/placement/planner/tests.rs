@@ -7,8 +7,8 @@ use fastrand::Rng;
 use super::*;
 use crate::directory::Change;
 use crate::directory::tests::{Book, stores};
-use crate::service::context::beat::{Beat, Lead, StoreReport, Vitals};
-use crate::service::context::census::Census;
+use crate::service::health::beat::{Beat, Lead, StoreReport, Vitals};
+use crate::service::health::table::Census;
 use crate::service::placement::stores::{MOVES_MAX, NoRoom, SMALL_MOVES_MAX, Shortage};
 
 mod size;

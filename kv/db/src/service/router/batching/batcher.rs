@@ -25,7 +25,7 @@ use raftstore::RegionId;
 use super::sharing::{Party, Sharing};
 use super::speeds::LANES;
 use crate::directory::Row;
-use crate::service::context::timing::Timing;
+use crate::service::timing::Timing;
 
 /// A round ends with the request that takes it beyond one of these.
 const KEYS_MAX: usize = 4096;

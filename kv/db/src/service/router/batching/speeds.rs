@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raftstore::RegionId;
 
-use crate::service::context::timing::Timing;
+use crate::service::timing::Timing;
 
 pub(super) const LANES: usize = 4;
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::service::context::timing::Timing;
+use crate::service::timing::Timing;
 
 /// In keys. That is enough to fill a batch, and takes a fraction of a second.
 const WEIGHT_MAX: usize = 8192;

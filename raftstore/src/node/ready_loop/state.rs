@@ -5,19 +5,17 @@
 //! both drive this type, and only differ in how they wait, send and apply. The methods appear
 //! in the order of their calls. All times are in microseconds since any fixed point.
 
-pub(crate) mod work;
-
 use std::mem;
 use std::sync::Arc;
 
 use raft::ReadMode;
 
-use self::work::{CleaningDebt, SyncedWork, Work};
-use super::NodeConfig;
 use super::control::{Input, LoopControl, QUIET_MICROS, Taken, batch_to_write, is_small};
+use super::write::{CleaningDebt, SyncedWork, Work};
 use crate::applier::Task;
 use crate::identity::{Claim, Forgotten};
 use crate::machine::Machine;
+use crate::node::NodeConfig;
 use crate::store::{Batch, Store, StoreReady};
 
 /// What the loop of one store remembers from one step to the next.
@@ -105,7 +103,7 @@ impl<M: Machine> LoopState<M> {
     }
 
     /// Makes the next work look for obsolete files. Otherwise, an idle store wouldn't.
-    pub(super) fn request_cleanup(&mut self) {
+    pub(crate) fn request_cleanup(&mut self) {
         self.is_cleanup_due = true;
     }
 

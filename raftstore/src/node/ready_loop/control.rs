@@ -14,12 +14,12 @@
 
 use std::mem;
 
-use super::NodeError;
+use super::group_commit::{LogState, Pacing};
 pub use super::input::Input;
-use super::pacing::{LogState, Pacing};
 use crate::applier::{AppliedReport, Task};
 use crate::codec::message::PeerMessage;
 use crate::machine::{Machine, Refusal};
+use crate::node::NodeError;
 use crate::region::RegionId;
 use crate::store::{Batch, Store};
 
@@ -246,7 +246,7 @@ impl LoopControl {
     }
 
     /// Stops after this turn, without a handover.
-    pub(super) fn stop_at_once(&mut self) {
+    pub(crate) fn stop_at_once(&mut self) {
         self.stop_by = Some(0);
     }
 

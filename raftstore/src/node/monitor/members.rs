@@ -9,18 +9,18 @@ use crate::region::{Region, RegionId, StoreId};
 use crate::store::RegionStatus;
 
 #[derive(Default)]
-pub(super) struct MemberWatch {
+pub(crate) struct MemberWatch {
     /// Each region as it was last seen, and the end of its log when it was first seen.
     regions: BTreeMap<RegionId, (Arc<Region>, Index)>,
 }
 
 impl MemberWatch {
-    pub(super) fn forget(&mut self, region: RegionId) {
+    pub(crate) fn forget(&mut self, region: RegionId) {
         self.regions.remove(&region);
     }
 
     /// Returns a message for each store whose role has changed since the last call.
-    pub(super) fn look(&mut self, status: &RegionStatus) -> Vec<String> {
+    pub(crate) fn look(&mut self, status: &RegionStatus) -> Vec<String> {
         let new = &status.region;
         let seen = self.regions.entry(new.id).or_insert_with(|| (Arc::clone(new), status.last));
         let old = std::mem::replace(&mut seen.0, Arc::clone(new));

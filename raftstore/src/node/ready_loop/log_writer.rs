@@ -4,25 +4,25 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::control::FULL_DISK_PAUSE_MICROS;
-use super::handle::NodeInner;
-use super::loop_state::work::{SyncedWork, Work, room_after};
-use super::{RESTORE_PERIOD, now};
+use super::write::{SyncedWork, Work, room_after};
 use crate::machine::Machine;
 use crate::mailbox::Queue;
+use crate::node::handle::NodeInner;
+use crate::node::{RESTORE_PERIOD, now};
 use crate::wal::{Wal, WalError};
 
 /// The log of a running node. Each error that it returns is fatal.
-pub(super) struct LogWriter<'a, M: Machine> {
-    pub(super) wal: &'a mut Wal,
-    pub(super) node: &'a NodeInner<M>,
+pub(crate) struct LogWriter<'a, M: Machine> {
+    pub(crate) wal: &'a mut Wal,
+    pub(crate) node: &'a NodeInner<M>,
     /// Closed when the node ends, which interrupts any wait for the disk.
-    pub(super) running: &'a Queue<()>,
+    pub(crate) running: &'a Queue<()>,
 }
 
 impl<M: Machine> LogWriter<'_, M> {
     /// Appends one record for each batch, and returns how long that took. Waits while the disk is
     /// full or lacks files.
-    pub(super) fn append(&mut self, work: &mut Work<M>) -> Result<u64, WalError> {
+    pub(crate) fn append(&mut self, work: &mut Work<M>) -> Result<u64, WalError> {
         let LogWriter { node, running, .. } = *self;
         let counts = &node.counts.log;
         if work.batches().is_empty() {
@@ -66,7 +66,7 @@ impl<M: Machine> LogWriter<'_, M> {
     }
 
     /// Calls [`Work::sync`], and also returns how long that took.
-    pub(super) fn sync(&mut self, work: Work<M>) -> Result<(SyncedWork, u64), WalError> {
+    pub(crate) fn sync(&mut self, work: Work<M>) -> Result<(SyncedWork, u64), WalError> {
         let (claim, counts) = (&self.node.claim, &self.node.counts.log);
         if !work.must_sync() {
             return Ok((work.sync(self.wal, claim)?, 0));
@@ -81,7 +81,7 @@ impl<M: Machine> LogWriter<'_, M> {
     }
 
     /// Calls [`Work::clean_up`], and publishes the new size of the log.
-    pub(super) fn clean_up(&mut self, work: &mut Work<M>) -> Result<(), WalError> {
+    pub(crate) fn clean_up(&mut self, work: &mut Work<M>) -> Result<(), WalError> {
         let node = self.node;
         if node.lacks_files.load(Ordering::Relaxed) {
             return Ok(());

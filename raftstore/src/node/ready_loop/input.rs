@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raft::Body;
 
-use super::NodeError;
 use crate::applier::AppliedReport;
 use crate::codec::message::PeerMessage;
 use crate::machine::{Callback, Machine, Refusal};
+use crate::node::NodeError;
 use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
@@ -71,7 +71,7 @@ pub enum Input<M: Machine> {
 }
 
 /// An input in the inbox. If it's a proposal whose stages are timed, this has its region and time.
-pub(super) type Arrival<M> = (Input<M>, Option<(RegionId, u64)>);
+pub(crate) type Arrival<M> = (Input<M>, Option<(RegionId, u64)>);
 
 /// Whether an input may wait until the loop's thread has finished its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

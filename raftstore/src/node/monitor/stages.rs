@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft::Index;
 
-use super::metrics::{Histogram, HistogramView};
 use crate::applier::Task;
 use crate::machine::Machine;
+use crate::node::metrics::{Histogram, HistogramView};
 use crate::region::RegionId;
 use crate::store::StoreReady;
 
@@ -29,7 +29,7 @@ const SAMPLE_EVERY: u64 = 32;
 
 /// When a write has reached each point so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sample {
+pub(crate) struct Sample {
     proposed: u64,
     stepped: u64,
     logged: u64,
@@ -38,19 +38,19 @@ pub(super) struct Sample {
 
 /// Follows the samples until their entries are committed. From there, they travel with the tasks.
 #[derive(Default)]
-pub(super) struct Samples {
+pub(crate) struct Samples {
     held: BTreeMap<RegionId, Vec<Sample>>,
     /// Each with the last index of the proposals that it entered the log with.
     logged: BTreeMap<RegionId, Vec<(Index, Sample)>>,
     /// Those whose tasks are waiting in the loop.
-    pub(super) committed: Vec<Sample>,
+    pub(crate) committed: Vec<Sample>,
     /// How many samples are in the next write of the log, and in the current one.
     unwritten: usize,
-    pub(super) writing: usize,
+    pub(crate) writing: usize,
 }
 
 impl Samples {
-    pub(super) fn on_step(&mut self, region: RegionId, proposed: u64, stepped: u64) {
+    pub(crate) fn on_step(&mut self, region: RegionId, proposed: u64, stepped: u64) {
         self.held.entry(region).or_default().push(Sample {
             proposed,
             stepped,
@@ -58,7 +58,7 @@ impl Samples {
         });
     }
 
-    pub(super) fn on_ready<M: Machine>(&mut self, ready: &StoreReady<M>, now: u64) {
+    pub(crate) fn on_ready<M: Machine>(&mut self, ready: &StoreReady<M>, now: u64) {
         // After a change of leaders, an index may belong to another write.
         for change in &ready.roles {
             self.logged.remove(&change.region);
@@ -74,7 +74,7 @@ impl Samples {
                 }
                 // The log was replaced or removed.
                 Task::Install { region, .. } | Task::Follow { region, .. } => {
-                    _ = self.logged.remove(region)
+                    self.logged.remove(region);
                 }
                 _ => {}
             }
@@ -97,14 +97,14 @@ impl Samples {
     }
 
     /// Forgets the proposals that Raft has refused: unless the loop holds them, all others are in a log.
-    pub(super) fn end_round(&mut self, is_holding: bool) {
+    pub(crate) fn end_round(&mut self, is_holding: bool) {
         if !is_holding && !self.held.is_empty() {
             self.held.clear();
         }
     }
 
     /// Notes that the waiting batches are being written, and returns the samples of the waiting tasks.
-    pub(super) fn begin_work(&mut self) -> Vec<Sample> {
+    pub(crate) fn begin_work(&mut self) -> Vec<Sample> {
         self.writing = mem::take(&mut self.unwritten);
         mem::take(&mut self.committed)
     }
@@ -128,13 +128,13 @@ impl StageCounts {
     /// Returns whether to time the next proposal. A fixed stride could pick the same client in every
     /// batch, while the multiples of the golden ratio fall in step with no number of clients.
     #[inline]
-    pub(super) fn takes_sample(&self) -> bool {
+    pub(crate) fn takes_sample(&self) -> bool {
         const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
         self.proposals.fetch_add(GOLDEN_RATIO, Ordering::Relaxed) < u64::MAX / SAMPLE_EVERY
     }
 
     /// Records samples whose batch was applied and answered between these two times.
-    pub(super) fn answered(&self, samples: &[Sample], began: u64, ended: u64) {
+    pub(crate) fn answered(&self, samples: &[Sample], began: u64, ended: u64) {
         for &Sample { proposed, stepped, logged, committed } in samples {
             let points = [proposed, stepped, logged, committed, began, ended];
             for (times, span) in self.times.iter().zip(points.windows(2)) {
@@ -144,7 +144,7 @@ impl StageCounts {
     }
 
     /// Records a write of the log once for each sample in it.
-    pub(super) fn written(&self, samples: usize, append_time: u64, sync_time: u64) {
+    pub(crate) fn written(&self, samples: usize, append_time: u64, sync_time: u64) {
         let [.., append, sync] = &self.times;
         for _ in 0..samples {
             append.record(1000 * append_time);
@@ -152,7 +152,7 @@ impl StageCounts {
         }
     }
 
-    pub(super) fn view(&self) -> Vec<(&'static str, HistogramView)> {
+    pub(crate) fn view(&self) -> Vec<(&'static str, HistogramView)> {
         STAGES.into_iter().zip(self.times.iter().map(Histogram::view)).collect()
     }
 }

@@ -1,16 +1,22 @@
 //! Watches a store: checks whether it is healthy enough to go on, logs what changes, and publishes
 //! its status for other threads. None of this is needed to understand the ready loop, which calls it.
 
+mod leaders;
+mod members;
+pub(super) mod stages;
+pub(super) mod stores;
+pub(super) mod watch;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use log::Level;
 
-use super::control::{Input, Taken};
+use self::leaders::LeaderWatch;
+use self::members::MemberWatch;
 use super::handle::NodeInner;
-use super::leaders::LeaderWatch;
-use super::members::MemberWatch;
+use super::ready_loop::control::{Input, Taken};
 use super::{NodeConfig, NodeResult};
 use crate::applier::Task;
 use crate::machine::Machine;

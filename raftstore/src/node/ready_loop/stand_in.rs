@@ -21,7 +21,7 @@ use super::control::LONG_WORK_MICROS;
 use super::input::Urgency;
 
 #[derive(Default)]
-pub(super) struct Turns {
+pub(crate) struct Turns {
     state: Mutex<TurnState>,
     wake: Condvar,
 }
@@ -40,7 +40,7 @@ struct TurnState {
 
 impl Turns {
     /// Allows the stand-in to run the loop.
-    pub(super) fn begin_work(&self, is_reply_urgent: bool, is_inbox_empty: impl Fn() -> bool) {
+    pub(crate) fn begin_work(&self, is_reply_urgent: bool, is_inbox_empty: impl Fn() -> bool) {
         self.change(|state| {
             // A reply may have arrived since the loop emptied its inbox.
             let is_called = state.is_called || (is_reply_urgent && !is_inbox_empty());
@@ -48,16 +48,16 @@ impl Turns {
         });
     }
 
-    pub(super) fn end_work(&self) {
+    pub(crate) fn end_work(&self) {
         self.state.lock().is_working = false;
     }
 
-    pub(super) fn is_working(&self) -> bool {
+    pub(crate) fn is_working(&self) -> bool {
         self.state.lock().is_working
     }
 
     /// Calls the stand-in if new input should not wait for the disk.
-    pub(super) fn call(&self, urgency: Urgency) {
+    pub(crate) fn call(&self, urgency: Urgency) {
         if urgency != Urgency::CanWait {
             self.change(|state| {
                 state.is_called |=
@@ -77,7 +77,7 @@ impl Turns {
 
     /// Waits for a write during which the stand-in is needed. This is the first one after `time`,
     /// unless it is called earlier.
-    pub(super) fn wait(&self, time: Duration) {
+    pub(crate) fn wait(&self, time: Duration) {
         let mut state = self.state.lock();
         let is_busy = mem::take(&mut state.is_busy) || state.is_working;
         let time_max = if is_busy { Duration::from_micros(LONG_WORK_MICROS) } else { time };

@@ -45,7 +45,7 @@ pub struct ClusterWatch {
 
 /// The latest view, shared by a store and its listeners.
 #[derive(Debug, Default)]
-pub(super) struct ViewFeed {
+pub(crate) struct ViewFeed {
     /// Wakers are neither called nor dropped under this lock, since they may use a listener.
     latest: Mutex<Latest>,
     next_waiter: AtomicU64,
@@ -85,12 +85,12 @@ impl Iterator for ClusterWatch {
 }
 
 impl ViewFeed {
-    pub(super) fn watch(self: &Arc<Self>) -> ClusterWatch {
+    pub(crate) fn watch(self: &Arc<Self>) -> ClusterWatch {
         ClusterWatch { feed: Arc::clone(self), seen: None }
     }
 
     /// Takes the view from a status, and wakes the listeners if it has changed.
-    pub(super) fn publish(&self, status: &RegionStatus) {
+    pub(crate) fn publish(&self, status: &RegionStatus) {
         let RegionStatus { region, leader, .. } = status;
         let voters: Vec<u64> = region.voters().map(|store| store.0).collect();
         let members = region.peers.iter().filter(|peer| region.has_member_on(peer.store));
@@ -107,7 +107,7 @@ impl ViewFeed {
     }
 
     /// Tells the listeners that the store has stopped.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut latest = self.latest.lock();
         latest.view.leader = None;
         latest.is_closed = true;

@@ -34,7 +34,7 @@ const REST_FACTOR: u32 = 4;
 const REST_WRITES_MAX: u32 = 128;
 
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub(crate) struct Pacing {
     /// A moving average.
     sync_time: u64,
     /// Clients that were answered, and have yet to propose again.
@@ -50,7 +50,7 @@ pub(super) struct Pacing {
 
 /// What the log is doing, apart from the proposals that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LogState {
+pub(crate) enum LogState {
     Idle,
     /// A write begins in any case.
     Due,
@@ -58,16 +58,16 @@ pub(super) enum LogState {
 }
 
 impl Pacing {
-    pub(super) fn synced(&mut self, time: u64) {
+    pub(crate) fn synced(&mut self, time: u64) {
         self.sync_time = (7 * self.sync_time + time.clamp(SYNC_MICROS_MIN, SYNC_MICROS_MAX)) / 8;
     }
 
-    pub(super) fn is_sync_slow(&self) -> bool {
+    pub(crate) fn is_sync_slow(&self) -> bool {
         self.sync_time >= SLOW_SYNC_MICROS
     }
 
     /// Returns until when to hold the proposals, or `None` if they enter the log now.
-    pub(super) fn hold_until(&mut self, load: Load, log: LogState, now: u64) -> Option<u64> {
+    pub(crate) fn hold_until(&mut self, load: Load, log: LogState, now: u64) -> Option<u64> {
         self.count_returning(load, now);
         if load.gathered == 0 {
             return None;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::region::{RegionId, StoreId};
 use crate::store::RegionStatus;
 
-pub(super) struct LeaderWatch {
+pub(crate) struct LeaderWatch {
     me: StoreId,
     tick: Duration,
     /// Ticks until an absence is logged. A normal election takes less time than this.
@@ -23,26 +23,26 @@ pub(super) struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    pub(super) fn new(me: StoreId, tick: Duration, election_ticks: u32) -> LeaderWatch {
+    pub(crate) fn new(me: StoreId, tick: Duration, election_ticks: u32) -> LeaderWatch {
         let (heard, leaderless) = (BTreeMap::new(), BTreeMap::new());
         let grace = 4 * u64::from(election_ticks);
         LeaderWatch { me, tick, grace, now: 0, heard, leaderless, others_since: None }
     }
 
-    pub(super) fn hear(&mut self, store: StoreId) {
+    pub(crate) fn hear(&mut self, store: StoreId) {
         self.heard.insert(store, self.now);
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now += 1;
     }
 
-    pub(super) fn forget(&mut self, region: RegionId) {
+    pub(crate) fn forget(&mut self, region: RegionId) {
         self.leaderless.remove(&region);
     }
 
     /// Returns the message to log for all regions but the first, like [`LeaderWatch::look`].
-    pub(super) fn look_at_others(&mut self) -> Option<Result<String, String>> {
+    pub(crate) fn look_at_others(&mut self) -> Option<Result<String, String>> {
         let mut overdue = self.leaderless.iter().filter(|(region, (since, _))| {
             **region != RegionId::FIRST && self.now - since >= self.grace
         });
@@ -66,7 +66,7 @@ impl LeaderWatch {
 
     /// Notes whether a region has a leader. For the first region, returns the message to log: an
     /// error if the leader is missing, and otherwise that there's one again.
-    pub(super) fn look(
+    pub(crate) fn look(
         &mut self,
         status: &RegionStatus,
         why_unfounded: impl FnOnce() -> Option<String>,

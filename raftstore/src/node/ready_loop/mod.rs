@@ -25,6 +25,15 @@
 //! lowers the rate by 14 %, with either 1 or 64 writes in flight to three stores on one disk. So the
 //! loop blocks on the disk, and [`stand_in`] keeps Raft going if that takes long.
 
+pub mod control;
+mod group_commit;
+pub mod input;
+pub(super) mod log_writer;
+mod polling;
+pub(super) mod stand_in;
+pub mod state;
+pub mod write;
+
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,16 +41,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use self::control::Taken;
+use self::input::Arrival;
+use self::log_writer::LogWriter;
+use self::polling::Polling;
+use self::state::LoopState;
+use self::write::{SyncedWork, Work};
 use super::apply::{ApplierInput, SharedApplier, run_tasks};
-use super::control::Taken;
 use super::handle::NodeInner;
-use super::input::Arrival;
-use super::log_writer::LogWriter;
-use super::loop_state::LoopState;
-use super::loop_state::work::{SyncedWork, Work};
 use super::monitor::Monitor;
-use super::polling::Polling;
-use super::stages::{Sample, Samples};
+use super::monitor::stages::{Sample, Samples};
 use super::workers::{Workers, catch_panic};
 use super::{NodeConfig, NodeResult, now, snapshots};
 use crate::machine::{Machine, Refusal};

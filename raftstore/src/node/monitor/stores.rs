@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::NodeHandle;
 use crate::machine::Machine;
+use crate::node::NodeHandle;
 use crate::region::{Peer, RegionId, StoreId, awaited};
 use crate::store::MemberStatus;
 

@@ -15,19 +15,19 @@ const REST_FACTOR: u32 = 50;
 const REST_TIME_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Polling {
+pub(crate) struct Polling {
     is_disk_fast: bool,
     rests_until: Option<Instant>,
 }
 
 impl Polling {
     /// Notes how long the last synced write took.
-    pub(super) fn wrote(&mut self, time: Duration) {
+    pub(crate) fn wrote(&mut self, time: Duration) {
         self.is_disk_fast = time <= POLL_TIME_MAX;
     }
 
     /// Calls `pause`, which returns the time, until there is input or it's better to sleep.
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         began: Instant,
         is_idle: impl Fn() -> bool,

@@ -71,12 +71,12 @@ pub(super) fn spawn<M: Machine>(
         let outcome = catch_panic("loop", || ready_loop::run(&own.raft, &applier, log, node));
 
         // The stand-in must stop serving at once. It then finds the outcome, and completes the shutdown.
-        node.turns.end_work();
+        node.stand_in.end_work();
         let mut raft = own.raft.lock();
         raft.outcome = Some(raft.outcome.take().unwrap_or(Ok(())).and(outcome.clone()));
         drop(raft);
-        node.turns.begin_work(false, || true);
-        node.turns.call(Urgency::Urgent);
+        node.stand_in.begin_work(false, || true);
+        node.stand_in.call(Urgency::Urgent);
         outcome
     };
     let writer = Worker::spawn(node, "loop", run)?;

@@ -18,7 +18,7 @@
 //! **Quotas.** The free space that a disk reports leaves out a user's quota. So while writes fail
 //! for lack of space, our state machines take the disk to have none.
 //!
-//! **Pacing.** At full speed, a save would take most of the disk's time away from the log.
+//! **GroupCommit.** At full speed, a save would take most of the disk's time away from the log.
 //! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
 //! save that takes longer than that anyway has no pauses.
 //!

@@ -13,24 +13,22 @@ use crate::command::body::Body;
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most are beats, and none is stored")]
-pub(super) enum Bulletin {
-    Census(Beat),
+pub(super) enum Gossip {
+    Beat(Beat),
     Clock(Notice),
     Pins(Vec<Pin>),
     Detour(Envelope),
 }
 
-impl Bulletin {
+impl Gossip {
     /// Returns `None` for the reply to a real request.
     #[inline]
-    pub(super) fn of(id: u64, body: &Bytes) -> Option<Result<Bulletin, CodecError>> {
+    pub(super) fn of(id: u64, body: &Bytes) -> Option<Result<Gossip, CodecError>> {
         (id == NOTICE_ID).then(|| match body.first() {
-            Some(&PINS) => pins::decode(body).map(Bulletin::Pins),
-            _ if Body::of(body) == Some(Body::Detour) => {
-                Envelope::decode(body).map(Bulletin::Detour)
-            }
-            _ if Beat::is_beat(body) => Beat::decode(body).map(Bulletin::Census),
-            _ => Notice::decode(body).map(Bulletin::Clock),
+            Some(&PINS) => pins::decode(body).map(Gossip::Pins),
+            _ if Body::of(body) == Some(Body::Detour) => Envelope::decode(body).map(Gossip::Detour),
+            _ if Beat::is_beat(body) => Beat::decode(body).map(Gossip::Beat),
+            _ => Notice::decode(body).map(Gossip::Clock),
         })
     }
 }

@@ -14,7 +14,7 @@
 
 use std::mem;
 
-use super::group_commit::{LogState, Pacing};
+use super::group_commit::{GroupCommit, LogState};
 pub use super::input::Input;
 use crate::applier::{AppliedReport, Task};
 use crate::codec::message::PeerMessage;
@@ -110,7 +110,7 @@ pub struct LoopControl {
     quiet_at: u64,
     /// As of the last tick.
     was_disk_full: bool,
-    pacing: Pacing,
+    group_commit: GroupCommit,
     holds_until: Option<u64>,
 }
 
@@ -171,14 +171,14 @@ impl LoopControl {
 
     /// Notes how long a write with a sync has taken.
     pub fn synced(&mut self, time: u64) {
-        self.pacing.synced(time);
+        self.group_commit.synced(time);
     }
 
     /// Returns whether the stand-in should take [replies](Input::has_reply) at once during the write
     /// that begins now. They may commit an earlier batch, whose clients needn't wait for this sync.
     #[must_use]
     pub fn is_reply_urgent<M: Machine>(&self, store: &Store<M>) -> bool {
-        self.pacing.is_sync_slow() && store.pending() > 1
+        self.group_commit.is_sync_slow() && store.pending() > 1
     }
 
     /// Holds the store's proposals for a larger write, or lets them go. Call this before the rounds
@@ -193,7 +193,7 @@ impl LoopControl {
             LogState::Idle
         };
 
-        self.holds_until = self.pacing.hold_until(load, log, now);
+        self.holds_until = self.group_commit.hold_until(load, log, now);
         store.hold_proposals(self.holds_until.is_some());
     }
 

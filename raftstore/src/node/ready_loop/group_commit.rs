@@ -34,7 +34,7 @@ const REST_FACTOR: u32 = 4;
 const REST_WRITES_MAX: u32 = 128;
 
 #[derive(Debug, Default)]
-pub(crate) struct Pacing {
+pub(crate) struct GroupCommit {
     /// A moving average.
     sync_time: u64,
     /// Clients that were answered, and have yet to propose again.
@@ -57,7 +57,7 @@ pub(crate) enum LogState {
     Writing,
 }
 
-impl Pacing {
+impl GroupCommit {
     pub(crate) fn synced(&mut self, time: u64) {
         self.sync_time = (7 * self.sync_time + time.clamp(SYNC_MICROS_MIN, SYNC_MICROS_MAX)) / 8;
     }
@@ -140,9 +140,14 @@ mod tests {
 
     /// Returns until when these proposals are held, just after some clients were answered.
     fn held(answered: usize, gathered: usize, bytes: usize, log: LogState) -> Option<u64> {
-        let mut pacing = Pacing { sync_time: 1000, released_at: NOW, ..Pacing::default() };
-        pacing.hold_until(Load { committed: answered, ..Load::default() }, log, NOW);
-        pacing.hold_until(Load { gathered, arrived: gathered, bytes, ..Load::default() }, log, NOW)
+        let mut group_commit =
+            GroupCommit { sync_time: 1000, released_at: NOW, ..GroupCommit::default() };
+        group_commit.hold_until(Load { committed: answered, ..Load::default() }, log, NOW);
+        group_commit.hold_until(
+            Load { gathered, arrived: gathered, bytes, ..Load::default() },
+            log,
+            NOW,
+        )
     }
 
     #[test]
@@ -163,16 +168,19 @@ mod tests {
     #[test]
     fn a_client_is_expected_for_two_syncs() {
         for (later, is_held) in [(1999, true), (2000, false)] {
-            let mut pacing = Pacing { sync_time: 1000, ..Pacing::default() };
-            pacing.hold_until(Load { committed: 2, ..Load::default() }, LogState::Idle, NOW);
+            let mut group_commit = GroupCommit { sync_time: 1000, ..GroupCommit::default() };
+            group_commit.hold_until(Load { committed: 2, ..Load::default() }, LogState::Idle, NOW);
             let load = Load { gathered: 1, arrived: 1, ..Load::default() };
-            assert_eq!(pacing.hold_until(load, LogState::Idle, NOW + later).is_some(), is_held);
+            assert_eq!(
+                group_commit.hold_until(load, LogState::Idle, NOW + later).is_some(),
+                is_held
+            );
         }
     }
 
     #[test]
     fn while_waits_are_rare_the_disk_only_pauses_briefly_for_a_commit() {
-        let resting = |sync_time| Pacing { sync_time, rest: 1, ..Pacing::default() };
+        let resting = |sync_time| GroupCommit { sync_time, rest: 1, ..GroupCommit::default() };
         assert_eq!(resting(1600).patience(true), 100);
         assert_eq!(resting(1600).patience(false), 0);
         assert_eq!(resting(160).patience(true), 0);
@@ -180,22 +188,23 @@ mod tests {
 
     #[test]
     fn waits_in_vain_become_rare() {
-        let mut pacing = Pacing { sync_time: 1000, ..Pacing::default() };
+        let mut group_commit = GroupCommit { sync_time: 1000, ..GroupCommit::default() };
         let load = Load { gathered: 1, committed: 2, ..Load::default() };
         let waits = (0..400).filter(|write| {
-            let until = pacing.hold_until(load, LogState::Idle, write * 1500);
-            until.is_some_and(|until| pacing.hold_until(load, LogState::Idle, until).is_none())
+            let until = group_commit.hold_until(load, LogState::Idle, write * 1500);
+            until
+                .is_some_and(|until| group_commit.hold_until(load, LogState::Idle, until).is_none())
         });
         assert_eq!(waits.collect::<Vec<_>>(), [0, 1, 4, 13, 46, 175, 304]);
     }
 
     #[test]
     fn they_also_do_if_every_other_wait_succeeds() {
-        let mut pacing = Pacing::default();
+        let mut group_commit = GroupCommit::default();
         for wait in 0..21 {
-            (pacing.waits_since, pacing.rest) = (Some(NOW), 0);
-            pacing.release(wait % 2 == 1, NOW);
+            (group_commit.waits_since, group_commit.rest) = (Some(NOW), 0);
+            group_commit.release(wait % 2 == 1, NOW);
         }
-        assert_eq!(pacing.rest, REST_WRITES_MAX / 2);
+        assert_eq!(group_commit.rest, REST_WRITES_MAX / 2);
     }
 }

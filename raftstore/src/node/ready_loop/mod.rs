@@ -23,7 +23,7 @@
 //!
 //! A separate log thread would be simpler, but each write would wake two more threads. Such a thread
 //! lowers the rate by 14 %, with either 1 or 64 writes in flight to three stores on one disk. So the
-//! loop blocks on the disk, and [`stand_in`] keeps Raft going if that takes long.
+//! loop blocks on the disk, and [`stand_in()`] keeps Raft going if that takes long.
 
 pub mod control;
 mod group_commit;
@@ -80,7 +80,7 @@ pub(super) fn run<M: Machine>(
         let Some((mut work, samples)) = raft.begin_work() else { continue };
         let applier = applier.lock_for(&work.tasks);
         drop(raft);
-        node.turns.begin_work(work.is_reply_urgent, || node.inbox.is_idle());
+        node.stand_in.begin_work(work.is_reply_urgent, || node.inbox.is_idle());
 
         // Apply the committed entries, which answers their clients. A majority and this store have
         // synced those already, so they needn't wait for the write below, which has newer entries.
@@ -99,7 +99,7 @@ pub(super) fn run<M: Machine>(
 
         // Report the write. Only now does a leader count its own copy towards a majority, and a
         // follower release its reply, which the next pass sends.
-        node.turns.end_work();
+        node.stand_in.end_work();
         raft = shared.lock();
         raft.report(synced, append_time, sync_time);
     }
@@ -116,11 +116,11 @@ pub(super) fn stand_in<M: Machine>(
     tick: Duration,
 ) {
     loop {
-        node.turns.wait(tick);
+        node.stand_in.wait(tick);
 
         // If `run` has the lock again, it needs no stand-in.
         let Some(mut raft) = shared.try_lock() else { continue };
-        while raft.outcome.is_none() && node.turns.is_working() && raft.idle_time().is_zero() {
+        while raft.outcome.is_none() && node.stand_in.is_working() && raft.idle_time().is_zero() {
             if let Err(error) = catch_panic("loop", || raft.step().map(|()| raft.send())) {
                 raft.outcome = Some(Err(error));
             }

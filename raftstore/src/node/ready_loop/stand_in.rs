@@ -21,13 +21,13 @@ use super::control::LONG_WORK_MICROS;
 use super::input::Urgency;
 
 #[derive(Default)]
-pub(crate) struct Turns {
-    state: Mutex<TurnState>,
+pub(crate) struct StandIn {
+    state: Mutex<Turn>,
     wake: Condvar,
 }
 
 #[derive(Default)]
-struct TurnState {
+struct Turn {
     /// As in `LoopState`, for the threads that don't hold its lock.
     is_working: bool,
     /// True if replies should not wait for this work.
@@ -38,13 +38,13 @@ struct TurnState {
     is_called: bool,
 }
 
-impl Turns {
+impl StandIn {
     /// Allows the stand-in to run the loop.
     pub(crate) fn begin_work(&self, is_reply_urgent: bool, is_inbox_empty: impl Fn() -> bool) {
         self.change(|state| {
             // A reply may have arrived since the loop emptied its inbox.
             let is_called = state.is_called || (is_reply_urgent && !is_inbox_empty());
-            *state = TurnState { is_working: true, is_busy: true, is_reply_urgent, is_called };
+            *state = Turn { is_working: true, is_busy: true, is_reply_urgent, is_called };
         });
     }
 
@@ -66,7 +66,7 @@ impl Turns {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut TurnState)) {
+    fn change(&self, change: impl FnOnce(&mut Turn)) {
         let mut state = self.state.lock();
         change(&mut state);
         if state.is_working && state.is_called {
@@ -104,23 +104,23 @@ mod tests {
             (Urgency::Reply, true, true),
             (Urgency::Reply, false, false),
         ] {
-            let turns = Turns::default();
-            turns.call(urgency);
-            turns.begin_work(is_reply_urgent, || false);
-            assert_eq!(turns.state.lock().is_called, is_called);
+            let stand_in = StandIn::default();
+            stand_in.call(urgency);
+            stand_in.begin_work(is_reply_urgent, || false);
+            assert_eq!(stand_in.state.lock().is_called, is_called);
         }
     }
 
     #[test]
     fn a_reply_only_calls_the_stand_in_during_work_that_makes_it_urgent() {
         for (is_urgent, has_ended) in [(true, false), (true, true), (false, false)] {
-            let turns = Turns::default();
-            turns.begin_work(is_urgent, || true);
+            let stand_in = StandIn::default();
+            stand_in.begin_work(is_urgent, || true);
             if has_ended {
-                turns.end_work();
+                stand_in.end_work();
             }
-            turns.call(Urgency::Reply);
-            assert_eq!(turns.state.lock().is_called, is_urgent && !has_ended);
+            stand_in.call(Urgency::Reply);
+            assert_eq!(stand_in.state.lock().is_called, is_urgent && !has_ended);
         }
     }
 }

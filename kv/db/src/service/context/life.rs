@@ -23,8 +23,8 @@ impl Context {
     /// Returns what the network and the beats show of each other store.
     pub(crate) fn signs_of_life(&self, first: &Region) -> BTreeMap<StoreId, Contact> {
         let mut contacts = self.host.contacts();
-        let (census, now) = (self.census().lock(), self.now());
-        for store in self.others(first).into_iter().filter(|it| !census.is_silent(*it, now)) {
+        let (health, now) = (self.health().lock(), self.now());
+        for store in self.others(first).into_iter().filter(|it| !health.is_silent(*it, now)) {
             contacts.insert(store, Contact::Full);
         }
         contacts

@@ -15,7 +15,7 @@ use super::life::Doubt;
 use crate::command::answer::Error;
 use crate::directory::{Change, Directory};
 use crate::machine::callback::KvCallback;
-use crate::service::health::table::Census;
+use crate::service::health::table::HealthTable;
 
 /// An error shows at most this much of the key at which a region starts or ends.
 const BOUND_BYTES_SHOWN: usize = 64;
@@ -36,10 +36,10 @@ impl Context {
             let Change::Report { region, plan, .. } = report else { return false };
             directory.row(region.id).is_some_and(|row| row.is_older_than(region.epoch, *plan))
         };
-        let mut census = self.census().lock();
-        census.reports.retain(|_, (_, report)| is_news(report));
-        let reports: Vec<Change> = census.reports.values().map(|(_, it)| it.clone()).collect();
-        drop(census);
+        let mut health = self.health().lock();
+        health.reports.retain(|_, (_, report)| is_news(report));
+        let reports: Vec<Change> = health.reports.values().map(|(_, it)| it.clone()).collect();
+        drop(health);
 
         let copy = (!reports.is_empty()).then(|| amend(&directory, &reports, first)).flatten();
         let changes = self.shared.directory_changes();
@@ -68,17 +68,17 @@ impl Context {
         }
     }
 
-    /// Returns whether any of these regions is [down](Census::is_down).
+    /// Returns whether any of these regions is [down](HealthTable::is_down).
     pub(crate) fn is_any_down(&self, regions: impl IntoIterator<Item = RegionId>) -> bool {
-        self.find(regions, Census::is_down).is_some()
+        self.find(regions, HealthTable::is_down).is_some()
     }
 
     /// Like [`Context::is_any_down`], and also true if the last known leader of one is silent.
     pub(crate) fn is_any_out_of_reach(&self, regions: impl IntoIterator<Item = RegionId>) -> bool {
-        let is_out = |census: &Census, region: &Region, now| {
-            let last = census.regions.get(&region.id);
-            census.is_down(region, now)
-                || last.is_some_and(|(leader, _)| census.is_silent(*leader, now))
+        let is_out = |health: &HealthTable, region: &Region, now| {
+            let last = health.regions.get(&region.id);
+            health.is_down(region, now)
+                || last.is_some_and(|(leader, _)| health.is_silent(*leader, now))
         };
         self.find(regions, is_out).is_some()
     }
@@ -86,11 +86,11 @@ impl Context {
     fn find(
         &self,
         regions: impl IntoIterator<Item = RegionId>,
-        is_it: impl Fn(&Census, &Region, Duration) -> bool,
+        is_it: impl Fn(&HealthTable, &Region, Duration) -> bool,
     ) -> Option<Region> {
         self.with_latest(|directory| {
-            let (census, now) = (self.census().lock(), self.now());
-            let check = |region: &Region| is_it(&census, region, now).then(|| region.clone());
+            let (health, now) = (self.health().lock(), self.now());
+            let check = |region: &Region| is_it(&health, region, now).then(|| region.clone());
             regions.into_iter().find_map(|id| match id {
                 // Its row has no members.
                 RegionId::FIRST => check(&self.host.status(id)?.region),
@@ -123,15 +123,15 @@ impl Context {
 
     /// Returns a sentence about the first of these regions that has lost its majority or its leader.
     pub(crate) fn explain(&self, regions: impl IntoIterator<Item = RegionId>) -> Option<String> {
-        let region = self.find(regions, |census, region, now| {
-            !census.has_majority(region, now) || census.age(region.id, now).is_some()
+        let region = self.find(regions, |health, region, now| {
+            !health.has_majority(region, now) || health.age(region.id, now).is_some()
         })?;
         let (start, end) = (bound(&region.start_key, "start"), bound(&region.end_key, "end"));
         let mut text = format!("Region {} (from {start} to {end}) ", region.id);
 
-        let (census, now) = (self.census().lock(), self.now());
+        let (health, now) = (self.health().lock(), self.now());
         let (mut voters, mut awaited): (Vec<StoreId>, Vec<StoreId>) =
-            region.voters().partition(|store| census.responds(*store, now));
+            region.voters().partition(|store| health.responds(*store, now));
         let (words, stores) = match awaited.len() {
             0 => ("has no leader among stores", &mut voters),
             1 => ("waits for store", &mut awaited),
@@ -141,8 +141,8 @@ impl Context {
         stores.sort_unstable();
         let stores: Vec<String> = stores.iter().map(StoreId::to_string).collect();
         let _ = write!(text, "{words} {}", stores.join(", "));
-        if !census.has_majority(&region, now) {
-            drop(census);
+        if !health.has_majority(&region, now) {
+            drop(health);
             let advice = match self.doubt(&region) {
                 Some(Doubt::Newer(store)) => &format!("This store is outdated; ask store {store}"),
                 Some(Doubt::Answering) => "A majority seems to run; see `raftkv ctl stores`",

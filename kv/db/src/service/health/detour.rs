@@ -1,8 +1,8 @@
-//! Carries requests, replies and bulletins [round a cut link](super::links).
+//! Carries requests, replies and gossip [round a cut link](super::links).
 //!
 //! The stores on the way keep nothing, and never send anything twice. An envelope is
 //! [`Body::Detour`], the id of the request, the list of the stores on its way, and the body. That
-//! of a request travels as a request, and any other as a bulletin.
+//! of a request travels as a request, and any other as gossip.
 //!
 //! This also works if the link is only cut in one direction, and in a cluster that hasn't split.
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raftstore::StoreId;
 
-use super::table::{Census, Trouble};
+use super::table::{HealthTable, Trouble};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unfit {
@@ -20,11 +20,11 @@ pub(crate) enum Unfit {
 }
 
 impl Unfit {
-    pub(crate) fn of(store: StoreId, census: &Census, now: Duration) -> Option<Unfit> {
-        let is_stopping = census.report(store).is_some_and(|it| it.vitals.is_stopping);
-        match census.trouble(store, now) {
+    pub(crate) fn of(store: StoreId, health: &HealthTable, now: Duration) -> Option<Unfit> {
+        let is_stopping = health.report(store).is_some_and(|it| it.vitals.is_stopping);
+        match health.trouble(store, now) {
             Some(Trouble::DiskFull | Trouble::DiskHung) => Some(Unfit::SickDisk(store)),
-            _ if census.is_slow(store) => Some(Unfit::Slow(store)),
+            _ if health.is_slow(store) => Some(Unfit::Slow(store)),
             Some(Trouble::Silent) => Some(Unfit::Absent(store)),
             _ => is_stopping.then_some(Unfit::Absent(store)),
         }

@@ -72,7 +72,7 @@ const RELAPSE_FACTOR: u32 = 4;
 
 /// The latest news from all stores, including this one.
 #[derive(Clone, Debug)]
-pub(crate) struct Census {
+pub(crate) struct HealthTable {
     pub(crate) timing: Timing,
     /// When this store sent its first beat. A store that was never heard is silent since then.
     pub(crate) began: Option<Duration>,
@@ -90,9 +90,9 @@ pub(crate) struct Census {
     pub(crate) reports: BTreeMap<RegionId, (StoreId, Change)>,
 }
 
-impl Census {
-    pub(crate) fn new(timeout: Duration) -> Census {
-        Census {
+impl HealthTable {
+    pub(crate) fn new(timeout: Duration) -> HealthTable {
+        HealthTable {
             timing: Timing::of(timeout),
             began: None,
             stores: BTreeMap::new(),
@@ -308,7 +308,7 @@ impl Census {
         self.lead(region, now).is_some_and(|(_, lead)| lead.pending.contains(&store))
     }
 
-    /// Returns whether a majority of the voters [responds](Census::responds).
+    /// Returns whether a majority of the voters [responds](HealthTable::responds).
     pub(crate) fn has_majority(&self, region: &Region, now: Duration) -> bool {
         let responds = |id| region.peer(id).is_some_and(|peer| self.responds(peer.store, now));
         has_majority(&region.conf, responds)

@@ -77,7 +77,7 @@ pub(crate) fn plan(overview: &Overview<'_>, resting: &Resting) -> Vec<Order> {
     let (mut planner, rows) = (Planner::new(overview), overview.rows());
     planner.taken.extend(resting.keys());
     for (region, next) in resting {
-        if let Some((from, to)) = overview.census.leader(*region, overview.now).zip(*next) {
+        if let Some((from, to)) = overview.health.leader(*region, overview.now).zip(*next) {
             planner.count_transfer(*region, from, to);
         }
     }
@@ -192,11 +192,11 @@ impl<'a> Planner<'a> {
             && self.overview.has_majority(row)
             && !self.taken.contains(&id)
             && self.overview.directory.reservation_of(id).is_none();
-        self.overview.census.leader(id, self.overview.now).filter(|_| is_free)
+        self.overview.health.leader(id, self.overview.now).filter(|_| is_free)
     }
 
     fn is_pending(&self, store: StoreId, region: RegionId) -> bool {
-        self.overview.census.is_pending(store, region, self.overview.now)
+        self.overview.health.is_pending(store, region, self.overview.now)
     }
 
     /// Returns the leader of a region that can do without the replica on `from` for a while.
@@ -207,9 +207,9 @@ impl<'a> Planner<'a> {
 
     /// Moves a vote of the first region to a better zone, or away from a store whose disk has failed.
     fn spread_first(&mut self) {
-        let Overview { first, census, now, .. } = *self.overview;
+        let Overview { first, health, now, .. } = *self.overview;
         let voters: Vec<StoreId> = first.voters().collect();
-        let leader = census.leader(first.id, now);
+        let leader = health.leader(first.id, now);
 
         let mut moves = Vec::new();
         for &from in voters.iter().filter(|from| Some(**from) != leader) {
@@ -302,11 +302,11 @@ impl<'a> Planner<'a> {
     }
 
     fn move_leaders(&mut self, rows: &[&Row]) {
-        let Overview { first, census, now, .. } = *self.overview;
-        let reports = census.stores.iter().filter(|(id, _)| !census.is_silent(**id, now));
+        let Overview { first, health, now, .. } = *self.overview;
+        let reports = health.stores.iter().filter(|(id, _)| !health.is_silent(**id, now));
         let by_hand: BTreeSet<_> = reports.flat_map(|(_, (_, it))| &it.transferred).collect();
 
-        let leader = census.leader(first.id, now).filter(|_| !self.taken.contains(&first.id));
+        let leader = health.leader(first.id, now).filter(|_| !self.taken.contains(&first.id));
         if let Some(from) = leader.filter(|_| !by_hand.contains(&first.id)) {
             self.move_leader(first.id, from, first.voters(), /* may_balance */ false);
         }
@@ -331,7 +331,7 @@ impl<'a> Planner<'a> {
         let leaders = |id| self.stores.0.get(&id).map_or(0, |store| store.leaders);
         let is_fit = |id: &StoreId| {
             self.stores.is(*id, |it| it.can_lead && !it.is_lost())
-                && self.overview.census.is_trusted(*id, self.overview.now)
+                && self.overview.health.is_trusted(*id, self.overview.now)
                 && !self.is_pending(*id, region)
         };
         let Some(to) = voters.filter(is_fit).min_by_key(|id| (is_far(*id), leaders(*id))) else {
@@ -340,8 +340,8 @@ impl<'a> Planner<'a> {
 
         // An election or a change of members ignores trust. The first region is exempt, since its
         // next leader may judge differently, and hand it back.
-        let Overview { census, now, .. } = *self.overview;
-        let is_safer = region != RegionId::FIRST && census.has_relapsed(from, now);
+        let Overview { health, now, .. } = *self.overview;
+        let is_safer = region != RegionId::FIRST && health.has_relapsed(from, now);
         let is_nearer = is_far(from) && !is_far(to);
         let is_fairer = is_far(from) == is_far(to) && leaders(to) + 2 <= leaders(from);
         if is_safer || is_nearer || (is_fairer && may_balance) {

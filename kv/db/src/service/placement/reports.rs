@@ -9,7 +9,7 @@ use super::Placement;
 use crate::command::Cf;
 use crate::directory::{Directory, Zone};
 use crate::service::context::life::Doubt;
-use crate::service::health::table::{Census, Trouble};
+use crate::service::health::table::{HealthTable, Trouble};
 use crate::service::placement::planner;
 use crate::service::placement::stores::{Shortage, Stores};
 
@@ -93,10 +93,10 @@ impl Placement {
 
         self.context.with_latest(|directory| {
             // Requests need the original.
-            let census = self.context.census().lock().clone();
+            let health = self.context.health().lock().clone();
             let describe = |info: RegionInfo| {
                 let copies = copies_if_few(&info.region, &first.region);
-                self.describe(RegionInfo { copies, ..info }, &staying, directory, &census)
+                self.describe(RegionInfo { copies, ..info }, &staying, directory, &health)
             };
 
             let mut head = describe(RegionInfo::new(Region::clone(&first.region), staying.clone()));
@@ -117,30 +117,30 @@ impl Placement {
         info: RegionInfo,
         stores: &[StoreId],
         directory: &Directory,
-        census: &Census,
+        health: &HealthTable,
     ) -> RegionInfo {
         let (region, zones, now) = (&info.region, &directory.zones, self.context.now());
-        let news = census.regions.get(&region.id).map(|(_, lead)| lead);
+        let news = health.regions.get(&region.id).map(|(_, lead)| lead);
         let is_pending = |store: &StoreId| {
-            !census.responds(*store, now) || census.is_pending(*store, region.id, now)
+            !health.responds(*store, now) || health.is_pending(*store, region.id, now)
         };
 
         let mut voters: Vec<StoreId> = region.voters().collect();
         voters.sort_unstable();
         let zoned = voters.iter().filter(|_| !zones.stores.is_empty());
         // A region may lose its majority before its first leader is heard.
-        let is_unheard = news.is_none() && !census.has_majority(region, now);
+        let is_unheard = news.is_none() && !health.has_majority(region, now);
         let unheard =
-            voters.iter().filter(|_| is_unheard).filter_map(|it| census.outage(*it, now)).min();
+            voters.iter().filter(|_| is_unheard).filter_map(|it| health.outage(*it, now)).min();
         RegionInfo {
-            leader: leader_of(region, census, now),
+            leader: leader_of(region, health, now),
             bytes: news.map(|lead| lead.bytes),
             keys: news.map(|lead| lead.keys),
             pending: region.peers.iter().map(|peer| peer.store).filter(is_pending).collect(),
-            age: census
+            age: health
                 .age(region.id, now)
                 .or(unheard)
-                .max(census.outage(self.context.store(), now)),
+                .max(health.outage(self.context.store(), now)),
             zones: zoned.map(|store| zones.of(*store).cloned()).collect(),
             crowded: zones.crowded(&voters, stores).cloned(),
             ..info
@@ -150,22 +150,22 @@ impl Placement {
     pub(crate) fn stores(&self) -> Vec<StoreHealth> {
         let Some(first) = self.context.host.status(RegionId::FIRST) else { return Vec::new() };
         self.overview(&first.region, |overview| {
-            let (directory, census) = (overview.directory, overview.census);
+            let (directory, health) = (overview.directory, overview.health);
             let mut shortages = planner::shortages(overview);
             // Without the first region, there is no planner.
-            if !census.has_majority(overview.first, overview.now) {
+            if !health.has_majority(overview.first, overview.now) {
                 let silent =
-                    overview.first.voters().filter(|it| !census.responds(*it, overview.now));
+                    overview.first.voters().filter(|it| !health.responds(*it, overview.now));
                 shortages
                     .extend(silent.map(|it| (it, Shortage::Majority { region: RegionId::FIRST })));
             }
             let zoneless = directory.zones.missing(overview.first);
-            let lead = census.lead(RegionId::FIRST, overview.now);
+            let lead = health.lead(RegionId::FIRST, overview.now);
             let lags = lead.map_or(&[][..], |(_, lead)| &lead.behind);
 
-            let stores = Stores::of(overview).0.into_iter().filter(|_| census.began.is_some());
+            let stores = Stores::of(overview).0.into_iter().filter(|_| health.began.is_some());
             let stores = stores.map(|(id, store)| {
-                let report = census.report(id).filter(|_| !census.is_silent(id, overview.now));
+                let report = health.report(id).filter(|_| !health.is_silent(id, overview.now));
                 let memory = report.map(|report| (report.vitals.memory_used, report.memory_max));
                 let doubt = match shortages.get(&id) {
                     Some(Shortage::Majority { region: RegionId::FIRST }) => {
@@ -213,8 +213,8 @@ impl Placement {
 
     fn are_most_led(&self, now: Duration) -> bool {
         let directory = self.context.shared.directory.read();
-        let census = self.context.census().lock();
-        let led = directory.live().skip(1).filter_map(|row| leader_of(&row.region, &census, now));
+        let health = self.context.health().lock();
+        let led = directory.live().skip(1).filter_map(|row| leader_of(&row.region, &health, now));
         2 * led.count() > directory.region_count()
     }
 }
@@ -226,6 +226,6 @@ fn copies_if_few(region: &Region, first: &Region) -> Option<(u64, u64)> {
 }
 
 /// A leader that has lost its majority may not have noticed yet.
-fn leader_of(region: &Region, census: &Census, now: Duration) -> Option<StoreId> {
-    census.leader(region.id, now).filter(|_| census.has_majority(region, now))
+fn leader_of(region: &Region, health: &HealthTable, now: Duration) -> Option<StoreId> {
+    health.leader(region.id, now).filter(|_| health.has_majority(region, now))
 }

@@ -107,14 +107,14 @@ impl Placement {
             in_flight.retain(|(at, change)| {
                 now < *at + timing.timeout && directory.apply(change, &first).is_ok()
             });
-            let census = self.context.census().lock().clone();
-            (now, term, Stores::of(&self.overview_of(&first, &directory, &census)))
+            let health = self.context.health().lock().clone();
+            (now, term, Stores::of(&self.overview_of(&first, &directory, &health)))
         });
 
         let directory = self.context.shared.directory.read();
-        let census = self.context.census().lock();
+        let health = self.context.health().lock();
         let Some(row) = directory.row(region) else { return Ok(()) };
-        admit(stores, in_flight, &self.overview_of(&first, &directory, &census), row)
+        admit(stores, in_flight, &self.overview_of(&first, &directory, &health), row)
             .map_err(|lack| Error::Rejected(lack.to_string()))
     }
 }

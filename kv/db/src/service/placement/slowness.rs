@@ -27,7 +27,7 @@ use raftstore::{RegionId, StoreId};
 use super::round_trips::RoundTrips;
 use crate::directory::Zones;
 use crate::service::health::beat::Vitals;
-use crate::service::health::table::Census;
+use crate::service::health::table::HealthTable;
 
 /// A slow store takes this many times as long as most of the others do, or as one of two.
 const FACTOR: u64 = 8;
@@ -48,47 +48,47 @@ pub(super) struct Comparison<'a> {
     pub(super) disk: DiskStatus,
     pub(super) trips: &'a RoundTrips,
     pub(super) zones: &'a Zones,
-    pub(super) census: &'a Census,
+    pub(super) health: &'a HealthTable,
     pub(super) now: Duration,
 }
 
 impl Slowness {
     /// Returns whether this store has been the slower one at every beat for a whole timeout.
     pub(super) fn judge(&mut self, store: &Comparison<'_>) -> bool {
-        let Comparison { me, disk, census, now, .. } = *store;
+        let Comparison { me, disk, health, now, .. } = *store;
         let (then, before) = std::mem::replace(&mut self.written, (now, disk.written_bytes));
         let bytes = u128::from(disk.written_bytes.saturating_sub(before));
         let is_busy = bytes > BUSY_BYTES_PER_MICRO * now.saturating_sub(then).as_micros();
 
         // Writes get heavier once a slow store has handed over, which must not clear it.
-        let is_excused = is_busy && !census.is_slow(me);
+        let is_excused = is_busy && !health.is_slow(me);
         let is_slower = store.has_slower_disk()
             || store.has_longer_pauses()
             || (store.has_slower_links() && !is_excused);
         self.since = is_slower.then(|| self.since.unwrap_or(now));
-        self.since.is_some_and(|since| since + census.timing.timeout <= now)
+        self.since.is_some_and(|since| since + health.timing.timeout <= now)
     }
 }
 
 impl Comparison<'_> {
     pub(super) fn has_slower_disk(&self) -> bool {
-        let floor = self.census.timing.slow_sync;
+        let floor = self.health.timing.slow_sync;
         self.exceeds(self.disk.bare_sync_micros, floor, |_, it| it.sync_micros)
     }
 
     fn has_longer_pauses(&self) -> bool {
-        let floor = self.census.timing.slow_pause;
+        let floor = self.health.timing.slow_pause;
         self.exceeds(self.disk.pause_micros, floor, |_, it| Some(it.pause_micros))
     }
 
     fn has_slower_links(&self) -> bool {
         let to_majority = self.trips.to_majority(|store| self.bare_trip(store));
-        let leader = self.census.leader(RegionId::FIRST, self.now);
+        let leader = self.health.leader(RegionId::FIRST, self.now);
         let to_leader = leader.and_then(|store| self.bare_trip(store));
         let through =
             |store, it: &Vitals| self.trips.to(store)?.checked_add(it.leader_trip_micros?);
 
-        let floor = self.census.timing.slow_trip;
+        let floor = self.health.timing.slow_trip;
         self.exceeds(to_majority.unwrap_or(0), floor, |_, it| it.majority_trip_micros)
             || self.exceeds(to_leader.unwrap_or(0), floor, through)
     }
@@ -107,9 +107,9 @@ impl Comparison<'_> {
         floor: Duration,
         delay: impl Fn(StoreId, &Vitals) -> Option<u64>,
     ) -> bool {
-        let Comparison { me, census, now, .. } = *self;
+        let Comparison { me, health, now, .. } = *self;
         let others =
-            census.stores.iter().filter(|(id, _)| **id != me && census.can_serve(**id, now));
+            health.stores.iter().filter(|(id, _)| **id != me && health.can_serve(**id, now));
         let others: Vec<u64> = others.filter_map(|(id, (_, it))| delay(*id, &it.vitals)).collect();
 
         let faster = others.iter().filter(|other| **other < mine / FACTOR).count();

@@ -15,7 +15,7 @@ use raftstore::{Region, RegionId, StoreId};
 
 use crate::directory::{Directory, Row, Standing};
 use crate::service::health::beat::Lead;
-use crate::service::health::table::{Census, Trouble};
+use crate::service::health::table::{HealthTable, Trouble};
 
 /// The memory that a replica takes besides its data.
 pub const REGION_BYTES: u64 = 16 << 10;
@@ -78,7 +78,7 @@ pub(crate) struct Overview<'a> {
     pub(crate) directory: &'a Directory,
     /// With the table of stores.
     pub(crate) first: &'a Region,
-    pub(crate) census: &'a Census,
+    pub(crate) health: &'a HealthTable,
     pub(crate) now: Duration,
     pub(crate) dead_after: Duration,
 }
@@ -92,7 +92,7 @@ impl<'a> Overview<'a> {
 
     /// Returns the last news about a region, however old.
     pub(super) fn news(&self, row: &Row) -> Option<&'a Lead> {
-        self.census.regions.get(&row.region.id).map(|(_, lead)| lead)
+        self.health.regions.get(&row.region.id).map(|(_, lead)| lead)
     }
 
     /// Returns the size of a region's keys and values.
@@ -111,7 +111,7 @@ impl<'a> Overview<'a> {
     }
 
     pub(super) fn has_majority(&self, row: &Row) -> bool {
-        self.census.has_majority(&row.region, self.now)
+        self.health.has_majority(&row.region, self.now)
     }
 }
 
@@ -223,19 +223,19 @@ pub(crate) struct Stores(pub(crate) BTreeMap<StoreId, Store>);
 
 impl Stores {
     pub(crate) fn of(overview: &Overview<'_>) -> Stores {
-        let Overview { directory, first, census, now, dead_after } = *overview;
+        let Overview { directory, first, health, now, dead_after } = *overview;
         let mut stores =
             Stores(first.peers.iter().map(|it| (it.store, Store::default())).collect());
         let mut tallies = BTreeMap::new();
         directory.rows().for_each(|row| stores.count(overview, row, &mut tallies));
 
         for (&id, store) in &mut stores.0 {
-            let report = census.report(id);
+            let report = health.report(id);
             let Tally { replicas, data_bytes, votes, lagging_votes } =
                 tallies.remove(&id).unwrap_or_default();
-            let is_lagging = 2 * lagging_votes > votes || census.is_pending(id, first.id, now);
-            let outage = census.outage(id, now);
-            let is_steady = outage.is_none() && !census.is_recovering(id, now);
+            let is_lagging = 2 * lagging_votes > votes || health.is_pending(id, first.id, now);
+            let outage = health.outage(id, now);
+            let is_steady = outage.is_none() && !health.is_recovering(id, now);
 
             // The store's own figures may be older or newer than those of the leaders. A region that
             // is too new to have a size must still count as a replica.
@@ -244,7 +244,7 @@ impl Stores {
                 .saturating_add(data_bytes.saturating_sub(vitals.data_bytes))
                 .max(store.incoming_bytes);
             *store = Store {
-                trouble: census.trouble(id, now).or(is_lagging.then_some(Trouble::Lagging)),
+                trouble: health.trouble(id, now).or(is_lagging.then_some(Trouble::Lagging)),
                 outage: outage.unwrap_or_default(),
                 can_lead: report.is_some() && is_steady && !is_lagging,
                 is_leaving: first.peer_on(id).is_some_and(|peer| peer.is_leaving),
@@ -266,7 +266,7 @@ impl Stores {
         tallies: &mut BTreeMap<StoreId, Tally>,
     ) {
         let (weight, is_live) = (overview.weight(row), row.standing == Standing::Live);
-        let lead = overview.census.lead(row.region.id, overview.now);
+        let lead = overview.health.lead(row.region.id, overview.now);
         for peer in &row.peers {
             let tally = tallies.entry(peer.store).or_default();
             tally.replicas += 1;

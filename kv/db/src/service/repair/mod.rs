@@ -120,10 +120,10 @@ impl Repairs {
     fn is_too_early_to_miss(&self, store: StoreId) -> bool {
         let has_contact =
             self.context.host.contacts().remove(&store).is_some_and(|it| it.is_alive());
-        let census = self.context.census().lock();
+        let health = self.context.health().lock();
         !has_contact
-            && census.report(store).is_none()
-            && !census.is_silent(store, self.context.now())
+            && health.report(store).is_none()
+            && !health.is_silent(store, self.context.now())
     }
 
     /// Returns the lost stores, including those of earlier repairs, and all others.
@@ -261,10 +261,10 @@ impl Repairs {
 
     /// Returns how many entries a store lacked in the last beat about a region, and the age of that.
     fn lag(&self, region: RegionId, store: StoreId) -> Option<(u64, Duration)> {
-        let census = self.context.census().lock();
-        let (_, lead) = census.regions.get(&region)?;
+        let health = self.context.health().lock();
+        let (_, lead) = health.regions.get(&region)?;
         let behind = lead.behind.iter().find(|it| it.0 == store).map_or(0, |it| it.1);
-        Some((behind, census.age(region, self.context.now()).unwrap_or_default()))
+        Some((behind, health.age(region, self.context.now()).unwrap_or_default()))
     }
 
     /// Gives the next orders, and returns the regions that aren't done. `fates` begins with the first region.

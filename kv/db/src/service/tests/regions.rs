@@ -38,7 +38,7 @@ fn a_step_follows_a_region_that_has_left_its_last_known_leader() {
     let context = &scene.service.context;
     scene.host.0.lock().absent = Some(region);
     *context.shared.directory.write() = book.directory.clone();
-    context.census().lock().regions.insert(region, (ME, Lead::new(region, TERM, 0, 0)));
+    context.health().lock().regions.insert(region, (ME, Lead::new(region, TERM, 0, 0)));
 
     let release = || {
         let (callback, answer) = KvCallback::pair();
@@ -60,14 +60,14 @@ fn a_leader_whose_successor_is_never_heard_resigns_even_without_a_replica() {
     let host = Arc::new(Fake(Mutex::new(Seen { leader: Some(TWO), ..Seen::default() })));
     let service = KvService::new(host.clone(), ServiceOptions::new(&mut rig.leader, 7));
     let context = &service.context;
-    context.census().lock().regions.insert(region, (ME, Lead::new(region, TERM, 0, 0)));
+    context.health().lock().regions.insert(region, (ME, Lead::new(region, TERM, 0, 0)));
     service.upkeep.look_again(region);
 
     for (absent, leader) in [(None, Some(ME)), (Some(region), None)] {
         host.0.lock().absent = absent;
         host.0.lock().now += context.timing.pass;
         service.tick();
-        assert_eq!(context.census().lock().leader(region, context.now()), leader);
+        assert_eq!(context.health().lock().leader(region, context.now()), leader);
     }
 
     // The other stores may have missed that beat.

@@ -18,7 +18,7 @@ fn rivals() -> (Scene, [Change; 2]) {
     let context = &scene.service.context;
     *context.shared.directory.write() = book.directory.clone();
     let report = StoreReport { memory_max: 3 * REGION_BYTES, ..StoreReport::default() };
-    context.census().lock().stores.insert(THREE, (Duration::ZERO, report));
+    context.health().lock().stores.insert(THREE, (Duration::ZERO, report));
 
     let Region { id: parent, epoch, .. } = book.row(book.owner(b"d")).region;
     let (version, plan, is_by_hand) = (epoch.version, book.row(right).plan, false);

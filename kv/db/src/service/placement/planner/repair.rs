@@ -23,14 +23,14 @@ pub(crate) fn shortages(overview: &Overview<'_>) -> BTreeMap<StoreId, Shortage> 
     let mut found = planner.repair_all(&rows);
 
     // No room would help these. That includes a merged region, which keeps its stores until it has retired.
-    let Overview { census, now, .. } = overview;
+    let Overview { health, now, .. } = overview;
     let regions = overview.directory.rows().map(|row| &row.region);
-    for region in regions.filter(|region| !census.has_majority(region, *now)) {
+    for region in regions.filter(|region| !health.has_majority(region, *now)) {
         // After an interrupted repair, only the survivors are listed.
         let is_unfinished = region.voters().any(|id| overview.first.has_left(id));
         let is_held = |id: &StoreId| {
             is_unfinished
-                || !census.responds(*id, *now)
+                || !health.responds(*id, *now)
                 || planner.stores.is(*id, |it| it.is_leaving)
         };
         for store in region.peers.iter().map(|peer| peer.store).filter(is_held) {
@@ -87,7 +87,7 @@ impl Planner<'_> {
     /// Returns whether a store should keep a region that is planned for it.
     fn may_keep(&self, row: &Row, id: StoreId) -> bool {
         let is_stuck = |store: &Store| {
-            store.outage >= self.overview.census.timing.timeout
+            store.outage >= self.overview.health.timing.timeout
                 || store.trouble == Some(Trouble::MemoryFull)
         };
         self.stores.is(id, |store| !store.is_lost() && (row.has_vote(id) || !is_stuck(store)))
@@ -149,7 +149,7 @@ impl Planner<'_> {
     /// Returns at most as many stores as the region should have, and as many of `good` as possible.
     fn choose(&self, row: &Row, mut good: Vec<StoreId>) -> Vec<StoreId> {
         let (replicas, weight) = (self.replicas(row), self.overview.weight(row));
-        let leader = self.overview.census.leader(row.region.id, self.overview.now);
+        let leader = self.overview.health.leader(row.region.id, self.overview.now);
 
         let mut stores = Vec::new();
         while stores.len() < replicas {

@@ -18,7 +18,7 @@ const REPLICAS_PER_STORE: u64 = 6;
 
 /// Returns the size above which regions should split, if it differs enough from the current one.
 pub(super) fn refit(overview: &Overview<'_>) -> Option<u64> {
-    let Overview { directory, first, census, .. } = overview;
+    let Overview { directory, first, health, .. } = overview;
     let Header { region_bytes, is_auto: true, .. } = directory.header else { return None };
     let stores = first.peers.iter().filter(|peer| !peer.is_leaving).count() as u64;
     if stores <= first.replicas {
@@ -29,7 +29,7 @@ pub(super) fn refit(overview: &Overview<'_>) -> Option<u64> {
     let is_splitting =
         directory.live().any(|row| directory.reservation_of(row.region.id).is_some());
     let ids = overview.rows().into_iter().map(|row| row.region.id).chain([RegionId::FIRST]);
-    let mut sizes = ids.map(|id| census.regions.get(&id).map(|(_, lead)| lead.bytes));
+    let mut sizes = ids.map(|id| health.regions.get(&id).map(|(_, lead)| lead.bytes));
     let data = sizes.try_fold(0, |sum: u64, bytes| Some(sum.saturating_add(bytes?)))?;
 
     let wanted = BYTES_MIN.max(data / (REPLICAS_PER_STORE * stores) * first.replicas);

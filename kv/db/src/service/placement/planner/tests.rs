@@ -8,7 +8,7 @@ use super::*;
 use crate::directory::Change;
 use crate::directory::tests::{Book, stores};
 use crate::service::health::beat::{Beat, Lead, StoreReport, Vitals};
-use crate::service::health::table::Census;
+use crate::service::health::table::HealthTable;
 use crate::service::placement::stores::{MOVES_MAX, NoRoom, SMALL_MOVES_MAX, Shortage};
 
 mod size;
@@ -22,7 +22,7 @@ const DEAD: Duration = Duration::from_secs(60);
 
 struct Cluster {
     book: Book,
-    census: Census,
+    health: HealthTable,
     resting: Resting,
     added: u16,
 }
@@ -32,10 +32,10 @@ impl Cluster {
         let mut book = Book::new(count);
         book.first.replicas = replicas;
         let report = StoreReport { memory_max: 1 << 40, ..StoreReport::default() };
-        let mut census = Census::new(SILENT);
-        census.began = Some(Duration::ZERO);
-        census.stores = (1..=count).map(|id| (StoreId(id), (NOW, report.clone()))).collect();
-        Cluster { book, census, resting: Resting::new(), added: 0 }
+        let mut health = HealthTable::new(SILENT);
+        health.began = Some(Duration::ZERO);
+        health.stores = (1..=count).map(|id| (StoreId(id), (NOW, report.clone()))).collect();
+        Cluster { book, health, resting: Resting::new(), added: 0 }
     }
 
     /// Returns a cluster whose stores already hold this many MiB, in regions that can't move.
@@ -55,7 +55,7 @@ impl Cluster {
         self.added += 1;
 
         let lead = Lead::new(region, 1, bytes, 1);
-        self.census.regions.insert(region, (StoreId(on[0]), lead));
+        self.health.regions.insert(region, (StoreId(on[0]), lead));
         self.put(region, on, false);
         region
     }
@@ -71,16 +71,16 @@ impl Cluster {
     }
 
     fn lead(&mut self, region: RegionId) -> &mut (StoreId, Lead) {
-        self.census.regions.get_mut(&region).unwrap()
+        self.health.regions.get_mut(&region).unwrap()
     }
 
     fn report(&mut self, store: u64) -> &mut StoreReport {
-        &mut self.census.stores.get_mut(&StoreId(store)).unwrap().1
+        &mut self.health.stores.get_mut(&StoreId(store)).unwrap().1
     }
 
     fn silence(&mut self, stores: &[u64], since: Duration) {
         for store in stores {
-            self.census.stores.get_mut(&StoreId(*store)).unwrap().0 = NOW - since;
+            self.health.stores.get_mut(&StoreId(*store)).unwrap().0 = NOW - since;
         }
     }
 
@@ -92,7 +92,7 @@ impl Cluster {
         Overview {
             directory: &self.book.directory,
             first: &self.book.first,
-            census: &self.census,
+            health: &self.health,
             now: NOW,
             dead_after: DEAD,
         }
@@ -169,7 +169,7 @@ impl Cluster {
     fn totals(&self, store: u64) -> (u64, u64, usize) {
         let mut totals = (0, 0, 0);
         for id in self.book.ids() {
-            let (leader, lead) = &self.census.regions[&id];
+            let (leader, lead) = &self.health.regions[&id];
             if self.book.row(id).region.peer_on(StoreId(store)).is_some() {
                 totals = (totals.0 + 1, totals.1 + lead.bytes, totals.2);
             }
@@ -288,11 +288,11 @@ fn a_silent_store_is_only_replaced_once_it_is_dead() {
 fn a_store_that_was_never_heard_is_silent_since_the_planner_began_to_listen() {
     let mut cluster = Cluster::new(4, 3);
     let region = cluster.add(&[1, 2, 3], MIB);
-    cluster.census.stores.remove(&StoreId(3));
-    cluster.census.began = Some(NOW - SILENT);
+    cluster.health.stores.remove(&StoreId(3));
+    cluster.health.began = Some(NOW - SILENT);
     assert_eq!(cluster.plans(), []);
 
-    cluster.census.began = Some(NOW - DEAD);
+    cluster.health.began = Some(NOW - DEAD);
     assert_eq!(cluster.plans(), [(region, vec![1, 2, 4])]);
 }
 
@@ -447,7 +447,7 @@ fn a_region_is_in_one_merge_at_a_time_and_a_split_by_hand_stays() {
 
     cluster.book.deliver(by_hand);
     let lead = cluster.lead(ids[4]).clone();
-    cluster.census.regions.insert(by_hand, lead);
+    cluster.health.regions.insert(by_hand, lead);
     cluster.converge(&mut Rng::with_seed(0));
     assert_eq!(cluster.book.ids(), [ids[0], by_hand]);
 }

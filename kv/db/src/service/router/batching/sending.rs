@@ -83,11 +83,11 @@ impl Router {
             rows.any(|row| row.region.voters().any(|store| store == preferred))
         });
 
-        let census = context.census().lock();
-        let store = if has_vote { preferred } else { census.leader(regions[0], now)? };
-        let is_fit = census.can_serve(store, now)
-            && !census.is_slow(store)
-            && !census.is_pending(store, RegionId::FIRST, now);
+        let health = context.health().lock();
+        let store = if has_vote { preferred } else { health.leader(regions[0], now)? };
+        let is_fit = health.can_serve(store, now)
+            && !health.is_slow(store)
+            && !health.is_pending(store, RegionId::FIRST, now);
         is_fit.then_some(store)
     }
 }

@@ -7,7 +7,7 @@ impl Cluster {
         let mut cluster = Cluster::new(stores, 3);
         cluster.book.must(&Change::AutoRegionBytes);
         let first = Lead::new(RegionId::FIRST, 1, 0, 0);
-        cluster.census.regions.insert(RegionId::FIRST, (StoreId(1), first));
+        cluster.health.regions.insert(RegionId::FIRST, (StoreId(1), first));
         cluster
     }
 

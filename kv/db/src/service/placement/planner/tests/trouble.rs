@@ -26,7 +26,7 @@ impl Cluster {
         let report = StoreReport { vitals, ..self.report(store).clone() };
         for ago in (until.as_secs()..=since.as_secs()).rev() {
             let beat = Beat { store: report.clone(), ..Beat::default() };
-            self.census.hear(StoreId(store), beat, NOW - Duration::from_secs(ago));
+            self.health.hear(StoreId(store), beat, NOW - Duration::from_secs(ago));
         }
     }
 

@@ -16,7 +16,7 @@ impl Cluster {
         let first = &mut cluster.book.first;
         first.conf =
             ConfState::of_voters(first.peers.iter().map(|it| it.id).take(replicas as usize));
-        cluster.census.regions.insert(first.id, (StoreId(1), Lead::new(first.id, 1, 0, 0)));
+        cluster.health.regions.insert(first.id, (StoreId(1), Lead::new(first.id, 1, 0, 0)));
         cluster
     }
 
@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     fn leaders(&self) -> BTreeSet<u64> {
-        self.census.regions.values().map(|(store, _)| store.0).collect()
+        self.health.regions.values().map(|(store, _)| store.0).collect()
     }
 }
 

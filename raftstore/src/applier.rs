@@ -60,6 +60,29 @@ impl<M: Machine> Task<M> {
     }
 }
 
+/// Joins the entries that are waiting, for [`Machine::JOINS_BATCHES`]. If the batches take
+/// longer than those of the log, the machine would otherwise lag ever further.
+#[must_use]
+pub fn join_batches<M: Machine>(mut tasks: Vec<Task<M>>) -> Vec<Task<M>> {
+    // Proposals and reads may come earlier, since they wait for their index. Snapshots may not.
+    for part in tasks.split_mut(|it| it.size().is_none()) {
+        part.sort_by_key(|it| matches!(it, Task::Apply { .. }));
+    }
+
+    let mut joined = Vec::with_capacity(tasks.len());
+    for task in tasks {
+        match (joined.last_mut(), task) {
+            (Some(Task::Apply { region, apply }), Task::Apply { region: of, apply: next })
+                if *region == of =>
+            {
+                apply.join(next);
+            }
+            (_, task) => joined.push(task),
+        }
+    }
+    joined
+}
+
 /// A record that changes a log from outside of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogEvent {
@@ -568,7 +591,7 @@ mod tests {
         tasks.insert(1, Task::Read { region: R1, index: 1, queries: vec![answers.asker(0)] });
 
         let mut reports = Vec::new();
-        for task in crate::node::ready_loop::control::join_batches(tasks) {
+        for task in join_batches(tasks) {
             applier.run(task, &mut reports);
         }
         let ends = reports.iter().map(|it| Some(it.applied.as_ref()?.last()?.index));
@@ -607,11 +630,7 @@ mod tests {
 
             let tasks =
                 applies_of(5, &check).into_iter().map(|apply| Task::Apply { region: R1, apply });
-            let tasks = if is_joined {
-                crate::node::ready_loop::control::join_batches(tasks.collect())
-            } else {
-                tasks.collect()
-            };
+            let tasks = if is_joined { join_batches(tasks.collect()) } else { tasks.collect() };
             let mut reports = Vec::new();
             tasks.into_iter().for_each(|task| applier.run(task, &mut reports));
 

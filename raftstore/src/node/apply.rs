@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use super::handle::NodeInner;
 use super::monitor::stages::Sample;
-use super::ready_loop::control::join_batches;
 use super::ready_loop::input::Input;
 use super::{NodeError, now};
-use crate::applier::{Applier, Task};
+use crate::applier::{Applier, Task, join_batches};
 use crate::machine::Machine;
 use crate::mailbox::{Queue, Woken};
 use crate::pass::Pass;

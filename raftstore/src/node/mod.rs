@@ -29,7 +29,7 @@
 //! Raft messages are dropped, with a notification to the sender if possible.
 //!
 //! **Few thread switches.** The loop writes the log and applies small batches itself. If that takes
-//! long, the stand-in runs the loop in the meantime, see `turns`.
+//! long, the stand-in runs the loop in the meantime, see `ready_loop/stand_in.rs`.
 //!
 //! **A full disk** is not an error: when it's almost full, we only accept commands that
 //! free up space.
@@ -44,7 +44,7 @@
 //! complete, and refuses forwarded requests until the other stores have turned to the next leader.
 //! It then flushes the log and joins all threads.
 //!
-//! The loop itself is in `ready_loop.rs`. Its decisions are in `loop_state.rs` and [`control`],
+//! The loop itself is in [`ready_loop`]. Its decisions are in [`ready_loop::state`],
 //! which the simulator runs without the threads.
 //!
 //! If a thread that the store depends on dies, for example from a panic in a callback, the store

@@ -3,7 +3,7 @@
 use harness::cluster::Cluster;
 use harness::sim::ms;
 use kv_db::{Error, Op};
-use raftstore::node::ready_loop::control::QUIET_MICROS;
+use raftstore::node::ready_loop::state::QUIET_MICROS;
 use raftstore::{Refusal, RegionId, StoreId};
 
 fn shut_down(cluster: &mut Cluster, store: StoreId) {

@@ -158,7 +158,7 @@ fn the_step_function_of_a_store_is_pure() {
     }
 
     let pure =
-        ["/control.rs", "/input.rs", "/state.rs", "/write.rs", "/group_commit.rs", "/stages.rs"];
+        ["/input.rs", "/state.rs", "/stop.rs", "/write.rs", "/group_commit.rs", "/stages.rs"];
     let decides = |path: &str| pure.iter().any(|name| path.ends_with(name));
     step.extend(sources("raftstore/src/node").into_iter().filter(|(path, _)| decides(path)));
 

@@ -16,7 +16,7 @@ use log::Level;
 use self::leaders::LeaderWatch;
 use self::members::MemberWatch;
 use super::handle::NodeInner;
-use super::ready_loop::control::{Input, Taken};
+use super::ready_loop::input::{Input, Taken};
 use super::{NodeConfig, NodeResult};
 use crate::applier::Task;
 use crate::machine::Machine;

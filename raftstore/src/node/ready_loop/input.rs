@@ -70,6 +70,28 @@ pub enum Input<M: Machine> {
     Gone(StoreId),
 }
 
+/// What is left to do for an input after [`LoopState::step`](super::state::LoopState::step).
+#[derive(Debug)]
+pub enum Taken {
+    /// Nothing. This many bytes count towards the size of the round.
+    Bytes(usize),
+    /// The state machine may have halted, see [`Store::halted`](crate::store::Store::halted).
+    Reports {
+        have_stores_changed: bool,
+    },
+    /// The file must be deleted unless the store needs it.
+    Snapshot {
+        region: RegionId,
+        file: String,
+        is_needed: bool,
+    },
+    /// Call [`LoopState::begin_stop`](super::state::LoopState::begin_stop).
+    Stop,
+    Failed(NodeError),
+    #[doc(hidden)]
+    StopAtOnce,
+}
+
 /// An input in the inbox. If it's a proposal whose stages are timed, this has its region and time.
 pub(crate) type Arrival<M> = (Input<M>, Option<(RegionId, u64)>);
 

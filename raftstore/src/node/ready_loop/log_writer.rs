@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::control::FULL_DISK_PAUSE_MICROS;
+use super::state::FULL_DISK_PAUSE_MICROS;
 use super::write::{SyncedWork, Work, room_after};
 use crate::machine::Machine;
 use crate::mailbox::Queue;

@@ -1,6 +1,6 @@
 //! The ready loop: the thread that passes input to Raft, and carries out what Raft returns.
 //!
-//! Start with [`run`]. A client's write usually takes three passes through it on the leader:
+//! Start with `run`. A client's write usually takes three passes through it on the leader:
 //!
 //! | pass | input | what happens |
 //! |---|---|---|
@@ -19,13 +19,19 @@
 //! the simulator runs them too. This file adds the clock, the threads and the I/O. A *round* is the
 //! input that the loop handles together: all that waits, or a part of it if there is very much.
 //!
+//! | file | job |
+//! |---|---|
+//! | [`input`] | what the loop waits for |
+//! | [`state`] | its decisions, with `group_commit.rs` and the graceful stop |
+//! | [`mod@write`] | the order of append, sync and report, to which `log_writer.rs` adds the waiting |
+//! | `stand_in.rs`, `polling.rs` | how its threads take turns, and how they wait |
+//!
 //! # Why the loop writes the log itself
 //!
 //! A separate log thread would be simpler, but each write would wake two more threads. Such a thread
 //! lowers the rate by 14 %, with either 1 or 64 writes in flight to three stores on one disk. So the
-//! loop blocks on the disk, and [`stand_in()`] keeps Raft going if that takes long.
+//! loop blocks on the disk, and `stand_in` keeps Raft going if that takes long.
 
-pub mod control;
 mod group_commit;
 pub mod input;
 pub(super) mod log_writer;
@@ -41,8 +47,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use self::control::Taken;
-use self::input::Arrival;
+use self::input::{Arrival, Taken};
 use self::log_writer::LogWriter;
 use self::polling::Polling;
 use self::state::LoopState;
@@ -220,7 +225,7 @@ impl<M: Machine> ReadyLoop<M> {
         }
 
         self.monitor.before_tick(&mut self.store);
-        let has_request = self.node.has_request(self.state.control.is_stopping());
+        let has_request = self.node.has_request(self.state.is_stopping());
         let disk_change = self.state.tick(&mut self.store, now, has_request);
         self.workers.tick(self.store.is_disk_full(), &self.node);
         if self.node.counts.log.has_surplus.swap(false, Ordering::Relaxed) {
@@ -244,7 +249,7 @@ impl<M: Machine> ReadyLoop<M> {
         match taken {
             Taken::Bytes(_) if self.state.is_round_full() => self.send(),
             Taken::Bytes(_) => {}
-            Taken::StopAtOnce => self.state.control.stop_at_once(),
+            Taken::StopAtOnce => self.state.stop_at_once(),
             Taken::Stop => self.state.begin_stop(&mut self.store, now(), self.node.has_service()),
             taken => self.monitor.after_input(&mut self.store, taken)?,
         }
@@ -289,10 +294,10 @@ impl<M: Machine> ReadyLoop<M> {
             self.monitor.on_ready(store, ready);
             state.queue(store, ready, now);
         }
-        self.samples.end_round(state.control.holds_until().is_some());
+        self.samples.end_round(state.holds_until().is_some());
         node.pending.store(store.pending(), Ordering::Relaxed);
 
-        if state.control.is_stopping() && state.may_stop(store, now, node.has_request(true)) {
+        if state.is_stopping() && state.may_stop(store, now, node.has_request(true)) {
             self.outcome = Some(Ok(()));
         }
 

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use super::control::LONG_WORK_MICROS;
 use super::input::Urgency;
+use super::state::LONG_WORK_MICROS;
 
 #[derive(Default)]
 pub(crate) struct StandIn {

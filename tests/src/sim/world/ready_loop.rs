@@ -16,12 +16,12 @@
 
 use std::mem;
 
+use raftstore::applier::join_batches;
 use raftstore::disk::sim::Crash;
 use raftstore::internal::{Urgency, Work};
 use raftstore::machine::Machine;
-use raftstore::node::ready_loop::control::{
-    FULL_DISK_PAUSE_MICROS, Input, LONG_WORK_MICROS, Taken, join_batches,
-};
+use raftstore::node::ready_loop::input::{Input, Taken};
+use raftstore::node::ready_loop::state::{FULL_DISK_PAUSE_MICROS, LONG_WORK_MICROS};
 use raftstore::snapshot::{HashState, incoming};
 use raftstore::store::Batch;
 use raftstore::wal::WalError;
@@ -180,7 +180,7 @@ impl<S: Subject> SimWorld<S> {
                 self.schedule_in(self.options.round.clone(), id, DueEvent::Round);
             }
         } else if host.paused_until <= self.now {
-            if process.state.control.is_stopping() {
+            if process.state.is_stopping() {
                 let has_request = self.services.wind_down(id) | mem::take(&mut process.has_request);
                 if process.state.may_stop(&process.store, self.now, has_request) {
                     return self.finish_stop(id);

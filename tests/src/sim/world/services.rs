@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal, TickedService};
-use raftstore::node::ready_loop::control::Input;
+use raftstore::node::ready_loop::input::Input;
 use raftstore::store::internal::Contact;
 use raftstore::transport::Packet;
 use raftstore::{Callback, Machine, Refusal, StoreId};

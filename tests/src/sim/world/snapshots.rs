@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use raftstore::StoreId;
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
-use raftstore::node::ready_loop::control::Input;
+use raftstore::node::ready_loop::input::Input;
 use raftstore::snapshot::{Incoming, ReceiveError, Received, SendSnapshot, SnapshotId};
 
 use super::{DueEvent, MachineOf, SimWorld, at};

@@ -7,7 +7,7 @@ use raftstore::applier::{AppliedReport, Task};
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
 use raftstore::disk::sim::Crash;
-use raftstore::node::ready_loop::control::Input;
+use raftstore::node::ready_loop::input::Input;
 use raftstore::{Machine, RegionId, StoreId};
 
 use super::identity::Sender;

@@ -193,7 +193,7 @@ fn a_held_proposal_waits_for_the_other_client_or_a_write_or_its_deadline() {
 
         end(&mut scene);
         scene.round();
-        assert!(scene.last_index() > last && scene.state.control.holds_until().is_none());
+        assert!(scene.last_index() > last && scene.state.holds_until().is_none());
         scene.finish();
     }
 }

@@ -60,15 +60,10 @@ pub trait ClusterBackend {
     fn submit(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback);
 
     /// Like [`ClusterBackend::submit`], but the store takes a write to the leader.
-    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
-        self.submit(to, region, request, callback);
-    }
+    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback);
 
     /// Calls the service of a store, e.g. to split a region. Returns false if it has none.
-    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool {
-        let _ = (store, call);
-        false
-    }
+    fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool;
 
     fn is_running(&self, store: StoreId) -> bool;
 
@@ -103,11 +98,8 @@ pub trait ClusterBackend {
     /// Reads a value directly from a store, so it may be outdated.
     fn peek(&self, store: StoreId, cf: Cf, key: &[u8]) -> Option<Bytes>;
 
-    /// Returns the data with which a store has ended, if the backend keeps it. A wrapper must
-    /// forward this, or a test can't look at a store that has left.
-    fn last_data(&self, _store: StoreId) -> Option<MemReader> {
-        None
-    }
+    /// Returns the data with which a store has ended, if the backend keeps it.
+    fn last_data(&self, store: StoreId) -> Option<MemReader>;
 
     /// Returns the last applied index, and a hash of all data in the region.
     fn state(&self, store: StoreId, region: RegionId) -> Option<(Index, u64)>;

@@ -19,7 +19,7 @@ mod wal;
 
 #[cfg(feature = "store")]
 fn main() {
-    benches::internal::begin_side();
+    benches::sides::begin_side();
     if std::env::args().any(|argument| argument == headline::FILTER) {
         if let Err(why) = headline::run() {
             eprintln!("error: {why}");
@@ -39,7 +39,7 @@ fn main() {
 
 #[cfg(not(feature = "store"))]
 fn main() {
-    benches::internal::begin_side();
+    benches::sides::begin_side();
     core::core();
     criterion::Criterion::default().configure_from_args().final_summary();
 }

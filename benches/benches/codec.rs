@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use benches::cells::noise;
-use benches::internal::timed;
+use benches::timed;
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use raft::{Body, Entries, Entry, LogId, Message, NodeId, Run};

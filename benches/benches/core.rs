@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use benches::cells::{noise, warn_if_busy};
 use benches::cluster::{CoreCluster, Propose, fast_config};
 use benches::idle::quiet_config;
-use benches::internal::{self_timed, timed};
+use benches::{self_timed, timed};
 use criterion::{
     BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main,
 };

@@ -10,12 +10,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
-use benches::internal::{Scratch, self_timed, timed};
+use benches::scratch::Scratch;
+use benches::{self_timed, timed};
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::unbounded;
-use kv_db::internal::Cluster;
 use kv_db::node::KvNode;
+use kv_db::node::cluster::Cluster;
 use kv_db::service::Reads;
 use kv_db::{Answer, Cf, KvCallback, KvMachine, Op, Query, Request};
 use raft::{Entries, Entry, LogId, Run};

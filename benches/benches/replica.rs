@@ -16,7 +16,8 @@ use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
-use benches::internal::{Scratch, self_timed, timed};
+use benches::scratch::Scratch;
+use benches::{self_timed, timed};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::{Sender, unbounded};
 use raftstore::transport::local::Network;

@@ -20,15 +20,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use benches::cells::noise;
+use benches::cost::Cost;
 use benches::delay::RoundTrip;
-use benches::internal::{Cost, Disks, Rung, Scratch, WarmStores, routes_on, self_timed};
+use benches::disks::Disks;
+use benches::scratch::Scratch;
+use benches::self_timed;
+use benches::store::commit::{Rung, WarmStores};
 use benches::store::regions::load::{Load, Shape};
+use benches::store::routes::routes_on;
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, SamplingMode, Throughput,
     criterion_group, criterion_main,
 };
-use kv_db::internal::Cluster;
 use kv_db::node::KvNode;
+use kv_db::node::cluster::Cluster;
 use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;

@@ -10,9 +10,10 @@
 use std::cell::LazyCell;
 use std::time::Duration;
 
-use benches::internal::{Scratch, timed};
-use benches::store::routes_in;
+use benches::scratch::Scratch;
+use benches::store::routes::routes_in;
 use benches::store::wal::{BenchLog, open_with};
+use benches::timed;
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, Throughput, criterion_group,
     criterion_main,

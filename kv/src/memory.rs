@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Instant;
 
-use kv_db::internal::{Heap, script_stacks_bytes};
+use kv_db::heap::Heap;
+use kv_db::node::script_stacks_bytes;
 use raftstore::platform::machine_memory;
 use rustix::process::{Resource, getrlimit};
 use tikv_jemalloc_ctl::{epoch, stats};
@@ -91,13 +92,11 @@ pub(crate) fn refresh() {
 }
 
 /// Takes a function that returns all freed pages to the system. That needs unsafe code.
-#[doc(hidden)]
 pub fn set_purge(purge: fn()) {
     PURGE.get_or_init(|| purge);
 }
 
 /// Sets the limit beyond which freed pages go back to the system at the next reading.
-#[doc(hidden)]
 pub fn keep_within(max: u64) {
     MAX.store(max, Ordering::Relaxed);
 }

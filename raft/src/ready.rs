@@ -262,7 +262,6 @@ impl Apply {
     }
 
     /// Adds the `Apply` that directly follows this one, so that one report covers both.
-    #[doc(hidden)]
     pub fn join(&mut self, next: Apply) {
         next.entries.for_each_run(|run| self.entries.push(run).expect("it follows directly"));
         self.switched = self.switched.max(next.switched);

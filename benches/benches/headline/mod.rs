@@ -6,8 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use benches::headline::{chart, table};
-use benches::internal::{Disks, are_in_memory, ladder, row};
+use benches::disks::Disks;
+use benches::headline::{Row, chart, table};
+use benches::ladder::ladder;
+use benches::medium::are_in_memory;
 use criterion::Criterion;
 use raftstore::disk::WriteRoute;
 use serde_json::Value;
@@ -102,7 +104,7 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         let (entries, nanos) = read(&results_of(&home, id))
             .map_err(|why| format!("criterion has saved no result for {name}: {why}"))?;
         let cost = costs.get(&name).copied();
-        rows.push(row(name, entries, nanos, cost));
+        rows.push(Row { id: name, entries, nanos, floor: cost.map(|it| it.floor), cost });
     }
 
     let is_in_memory = disks.iter().any(|(disks, _)| are_in_memory(disks, dir));

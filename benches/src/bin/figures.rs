@@ -3,8 +3,11 @@
 
 use std::process::ExitCode;
 
-use benches::internal::{CompareOptions, begin_side, check_limits, compare, used_options};
+use benches::compare::{CompareOptions, compare};
+use benches::effects::used_options;
+use benches::limits::check_limits;
 use benches::options::{FigureOptions, What};
+use benches::sides::begin_side;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser};
@@ -70,9 +73,9 @@ fn main() -> ExitCode {
         #[cfg(feature = "store")]
         Measurement::Scripts(options) => benches::store::scripts::run(&options),
         #[cfg(feature = "store")]
-        Measurement::Stages(options) => benches::internal::stages(&options),
+        Measurement::Stages(options) => benches::store::stages::stages(&options),
         #[cfg(feature = "store")]
-        Measurement::Overload(options) => benches::internal::overload(&options),
+        Measurement::Overload(options) => benches::store::overload::overload(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -113,11 +116,13 @@ fn run(what: &What) -> Result<(), String> {
     match what {
         What::Servers(_) => {
             #[cfg(feature = "store")]
-            benches::store::routes_in(&options.dir);
+            benches::store::routes::routes_in(&options.dir);
             println!("{}", benches::against::servers(options)?);
         }
         #[cfg(feature = "store")]
-        What::Store(benches::store::StoreWorkload::E2e(_)) => benches::internal::e2e(options)?,
+        What::Store(benches::store::StoreWorkload::E2e(_)) => {
+            benches::store::e2e::try_run(options)?
+        }
         _ if let Some(peer) = options.against => {
             println!("{}", benches::against::run(peer, options)?);
         }

@@ -5,13 +5,13 @@ pub(crate) mod builds;
 pub mod cells;
 mod checkout;
 pub(crate) mod choices;
-pub(crate) mod compare;
+pub mod compare;
 pub(crate) mod cpu;
 pub mod delay;
 // Only `benches/peers` uses it, and has no tests of its own.
 #[cfg(test)]
 mod leader;
-pub(crate) mod medium;
+pub mod medium;
 pub mod options;
 #[cfg(feature = "store")]
 pub(crate) mod processes;
@@ -20,6 +20,6 @@ pub(crate) mod rig;
 mod rounds;
 pub(crate) mod routine;
 mod scope;
-pub(crate) mod scratch;
-pub(crate) mod sides;
+pub mod scratch;
+pub mod sides;
 pub(crate) mod turn;

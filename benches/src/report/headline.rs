@@ -7,7 +7,6 @@ use super::text::{in_words, rounded, unit_for};
 
 /// The result of one benchmark.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Row {
     /// The benchmark's id in criterion.
     pub id: String,
@@ -19,7 +18,7 @@ pub struct Row {
     /// The lowest possible time of an iteration that waits for the disk.
     pub floor: Option<Duration>,
     /// Only for benchmarks of stores.
-    pub(crate) cost: Option<Cost>,
+    pub cost: Option<Cost>,
 }
 
 impl Row {

@@ -2,9 +2,9 @@
 
 pub(crate) mod changes;
 pub(crate) mod chart;
-pub(crate) mod cost;
+pub mod cost;
 pub mod headline;
-pub(crate) mod ladder;
+pub mod ladder;
 #[cfg(feature = "store")]
 pub(crate) mod stages;
 pub(crate) mod statistics;

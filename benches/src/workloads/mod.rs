@@ -2,9 +2,9 @@
 
 pub mod cluster;
 pub mod core;
-pub(crate) mod effects;
+pub mod effects;
 pub mod idle;
-pub(crate) mod limits;
+pub mod limits;
 pub mod memory;
 #[cfg(feature = "store")]
 pub mod store;

@@ -55,16 +55,17 @@
 pub mod client;
 pub mod command;
 pub mod engine;
-#[doc(hidden)]
-pub mod internal;
 pub mod machine;
 pub mod node;
 pub mod service;
 
 mod directory;
-mod heap;
-mod persist;
-mod redis;
+#[doc(hidden)]
+pub mod heap;
+#[doc(hidden)]
+pub mod persist;
+#[doc(hidden)]
+pub mod redis;
 #[doc(hidden)]
 pub mod salvage;
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use kv_db::internal::{Cluster, ClusterError, LocalStore, open_unsynced};
+use kv_db::node::cluster::{Cluster, ClusterError, LocalStore};
+use kv_db::node::unsynced::open_unsynced;
 use raftstore::identity::ClusterId;
 use raftstore::node::{NodeError, NodeHandle, Proposal};
 use raftstore::transport::PacketTransport;

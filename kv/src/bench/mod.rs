@@ -73,9 +73,11 @@ use crate::text;
 
 pub use client::Wrong;
 pub use cluster::{LocalCluster, Sync};
-pub(crate) use kv_db::internal::REGIONS_MAX;
 #[doc(inline)]
-pub use kv_db::internal::{ClusterError, open_unsynced, spread_key};
+pub use kv_db::node::cluster::ClusterError;
+pub(crate) use kv_db::node::spread::REGIONS_MAX;
+pub use kv_db::node::spread::spread_key;
+pub use kv_db::node::unsynced::open_unsynced;
 
 /// There are no results, or they can't be trusted.
 #[derive(Debug, thiserror::Error)]

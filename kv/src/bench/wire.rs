@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_db::internal::resp::{NoReply, Reply, parse_reply, put_command};
+use kv_db::redis::resp::{NoReply, Reply, parse_reply, put_command};
 use mio::{Events, Interest, Poll, Token};
 
 use crate::bench::BenchError;

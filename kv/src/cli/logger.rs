@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use parking_lot::Mutex;
-use raftstore::internal::RateLimit;
+use raftstore::rate_limit::RateLimit;
 
 use super::output::Console;
 use crate::text;

@@ -29,7 +29,10 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kv_db::internal::{self, BlockError, WriteError, fill};
+use kv_db::node::fill;
+use kv_db::persist::blocks::BlockError;
+use kv_db::persist::checkpoint::WriteError;
+use kv_db::persist::snapshot::load_backup;
 use kv_db::salvage::replay::READ_BYTES;
 use raft::{Index, LogId};
 use raftstore::disk::{DirDisk, Disk, Lock, LockError, WriteRoute};
@@ -223,10 +226,10 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
     let RestoreArgs { file, data, id, peers, listen } = args;
     check_new(data)?;
     let state = load(file, data)?;
-    if internal::has_ledger(&state) {
+    if state.has_ledger() {
         return Err(RestoreError::OnlyFirstRegion(file.clone()));
     }
-    let state = internal::with_founders(state, &peers.stores());
+    let state = state.with_founders(&peers.stores());
     let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
 
     let mut note = SavedSettings::default();
@@ -292,7 +295,7 @@ fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, RestoreError> {
     let input = open_backup(file, data).map_err(failed)?;
     let is_empty = input.metadata().map_err(failed)?.len() == 0;
 
-    internal::load_backup(Box::new(input), name).map_err(|error| match error {
+    load_backup(Box::new(input), name).map_err(|error| match error {
         BlockError::Damaged { file, offset: 0, .. } if !is_empty => RestoreError::NoBackup(file),
         error => error.into(),
     })
@@ -359,7 +362,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     new.addresses = record.addresses;
     new.addresses.retain(|known, _| *known == store);
     new.create(&*dir.disk).map_err(|e| dir.identity(e))?;
-    internal::change_founders(&mut machine, &founders)?;
+    machine.change_founders(&founders)?;
     say(&format!(
         "Done.\n\
          Start the store: {}\n\

@@ -21,7 +21,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use kv_db::internal::check_checkpoints;
+use kv_db::persist::recovery;
 use raft::{HardState, NodeId};
 use raftstore::disk::{DirDisk, LockError, WriteRoute};
 use raftstore::identity::{Identity, IdentityError, StoreFile};
@@ -120,7 +120,7 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
             }
             let groups = verdict.recovered.groups.iter();
             let log = groups.map(|(region, log)| (*region, log.compacted.index)).collect();
-            check_checkpoints(&disk, &log).map(|()| verdict).map_err(|error| error.to_string())
+            recovery::check(&disk, &log).map(|()| verdict).map_err(|error| error.to_string())
         });
     if let (Ok(inspection), Ok(verdict), WalAction::Stats) = (&inspection, &verdict, args.action) {
         stats(&identity, inspection, verdict, &mut out)?;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_db::internal::resp::put_command;
+use kv_db::redis::resp::put_command;
 use raftstore::transport::tls::{MaybeTlsStream, Session, Side, Tls, TlsError};
 
 use crate::client::dialer::{Dialer, Interrupt};

@@ -212,7 +212,7 @@ fn regions_are_counted_and_only_a_store_that_is_out_of_touch_is_not_ready() {
     let region = |id| {
         let stores = [1, 2, 3].map(StoreId);
         let region = Region { id: RegionId(id), ..Region::first(&stores) };
-        let mut info = kv_db::internal::region_info(region, stores.into());
+        let mut info = crate::service::RegionInfo::new(region, stores.into());
         info.leader = Some(StoreId(1));
         info
     };

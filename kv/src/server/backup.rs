@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_db::internal::reply::error_text;
-use kv_db::internal::{deferred, write_backup};
+use kv_db::redis::reply::error_text;
+use kv_db::service::write_backup;
 use raftstore::Unknown;
 
 use crate::answer::Error;
@@ -143,7 +143,7 @@ impl Patience<'_> {
 
     fn wait<T: Send + 'static>(&self, ask: impl FnOnce(KvCallback<T>)) -> Result<T, Failure> {
         let (sender, answer) = crossbeam::channel::bounded(1);
-        ask(deferred(move |answer| drop(sender.send(answer))));
+        ask(KvCallback::deferred(move |answer| drop(sender.send(answer))));
 
         let answer = answer.recv_timeout(self.timeout).map_err(|_| Error::from(Unknown::Deadline));
         match answer?.settle() {

@@ -18,10 +18,10 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
 use bytes::{Bytes, BytesMut};
-use kv_db::internal::arguments::Failure;
-use kv_db::internal::pattern::STEPS_MAX;
-use kv_db::internal::resp::{Decoded, Decoder, Output};
-use kv_db::internal::table::{self, Effect, InTransaction};
+use kv_db::command::pattern::STEPS_MAX;
+use kv_db::redis::arguments::Failure;
+use kv_db::redis::resp::{Decoded, Decoder, Output};
+use kv_db::redis::table::{self, Effect, InTransaction};
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};

@@ -27,12 +27,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use crossbeam::channel::{SendError, Sender};
 use crossbeam::queue::SegQueue;
-use kv_db::internal::{LazyAnswer, LazyRead, deferred};
+use kv_db::machine::query::{LazyAnswer, LazyRead};
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use raftstore::Unknown;
-use raftstore::internal::RateLimit;
+use raftstore::rate_limit::RateLimit;
 use raftstore::transport::tcp::break_when_dead;
 use raftstore::transport::tls::Side;
 
@@ -452,7 +452,7 @@ impl EventLoop {
 
     fn callback(&self, slot: usize, serial: u64) -> KvCallback {
         let completions = Arc::clone(&self.completions);
-        deferred(move |reply| completions.push(Completion { slot, serial, reply }))
+        KvCallback::deferred(move |reply| completions.push(Completion { slot, serial, reply }))
     }
 
     /// Reads, executes and writes as much as possible for one connection, and closes it

@@ -25,10 +25,10 @@
 mod parts;
 
 use bytes::Bytes;
-use kv_db::internal::arguments::Failure;
-use kv_db::internal::reply::Shape;
-use kv_db::internal::table::{Effect, Translate};
-use kv_db::internal::{self, Mode, Script, returns_old};
+use kv_db::redis::arguments::Failure;
+use kv_db::redis::reply::Shape;
+use kv_db::redis::script::{Mode, Script};
+use kv_db::redis::table::{Effect, Translate};
 
 use self::parts::Parts;
 use crate::Program;
@@ -179,7 +179,7 @@ impl Pipeline {
             self.checks += usize::from(op.is_check());
             self.values += match op {
                 Op::Scan { .. } | Op::Keys { .. } => VALUES_ALWAYS_FIT,
-                op => usize::from(matches!(op, Op::Get { .. }) || returns_old(op)),
+                op => usize::from(matches!(op, Op::Get { .. }) || op.returns_old()),
             };
         }
         self.has_writes |= is_write;
@@ -233,7 +233,7 @@ impl Pipeline {
                 ReplyStep::Ready(_) | ReplyStep::Encoded => {}
             }
         }
-        internal::program(request.ops, scripts, is_transaction)
+        Program::new(request.ops, scripts, is_transaction)
     }
 
     /// Returns true if scripts are combined with ranges, whose keys can't be checked at a commit.

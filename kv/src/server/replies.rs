@@ -1,9 +1,11 @@
 //! Writes the replies that change the state of a connection or of the server.
 
 use bytes::Bytes;
-use kv_db::internal::reply::{self, MISMATCH, Shape, error_text};
-use kv_db::internal::resp::{Output, Version};
-use kv_db::internal::{Mode, Script, compiles, pattern};
+use kv_db::command::pattern;
+use kv_db::redis::compiles;
+use kv_db::redis::reply::{self, MISMATCH, Shape, error_text};
+use kv_db::redis::resp::{Output, Version};
+use kv_db::redis::script::{Mode, Script};
 
 use crate::answer::Error;
 use crate::command::{OpError, OpResult};

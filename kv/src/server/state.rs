@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kv_db::internal::resp::Version;
-use kv_db::internal::table::{ClientCommand, Handler, Spec};
+use kv_db::redis::resp::Version;
+use kv_db::redis::table::{ClientCommand, Handler, Spec};
 
 use crate::server::backup::{Backups, Extent};
 use crate::server::connection::Connection;

@@ -62,7 +62,7 @@ fn reads_and_deletes_succeed_while_the_store_is_short_of_room() {
     client.send("MSET a 1 b 2\r\n");
     client.expect("+OK\r\n");
     server.memory.fill(Error::OutOfMemory);
-    let oom = format!("-{}\r\n", kv_db::internal::reply::error_text(&Error::OutOfMemory, true));
+    let oom = format!("-{}\r\n", kv_db::redis::reply::error_text(&Error::OutOfMemory, true));
     client.send(
         "PING\r\nGET a\r\nSET c 3\r\nPING\r\nDEL a\r\nGET a\r\nGET b\r\nSET a 4\r\nGET a\r\n",
     );
@@ -79,7 +79,7 @@ fn a_refused_pipeline_takes_a_few_requests_however_long_it_is() {
         let server = Running::start();
         let mut client = server.client();
         client.ask("MSET long 12345 same 1", "+OK");
-        let no = format!("-{}\r\n", kv_db::internal::reply::error_text(&why, true));
+        let no = format!("-{}\r\n", kv_db::redis::reply::error_text(&why, true));
         server.memory.fill(why);
 
         let commands =
@@ -417,7 +417,7 @@ fn no_client_waits_for_the_long_read_of_another() {
     let (mut client, mut other) = (server.client(), server.client());
     client.ask("SET k v", "+OK");
     // With this lock, the read has to wait until the other clients have their replies.
-    kv_db::internal::read_locked(&server.memory.reader(), |_| {
+    server.memory.reader().read(|_| {
         client.command(&[&[&b"EXISTS"[..]][..], &[&b"k"[..]; 20_000]].concat());
         while server.memory.requests().len() < 2 {
             std::thread::yield_now();

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kv_db::internal::{is_replaying, repair_step, transfer_and_confirm};
 use kv_db::node::KvNode;
 use parking_lot::Mutex;
 use raftstore::node::Pass;
@@ -56,7 +55,7 @@ impl Backend for StoreBackend {
         status.zone = self.node.service().zone();
         status.leader_zone = self.node.service().leader_zone();
         status.is_in_touch = Some(self.node.service().is_in_touch());
-        status.is_replaying = is_replaying(&self.node);
+        status.is_replaying = self.node.is_replaying();
         status.keys = Some(contents.keys);
         status.expiring = contents.expiring;
         status.counters.push(("local_regions", contents.replicas));
@@ -124,7 +123,7 @@ impl Backend for StoreBackend {
             RegionCommand::Split(key) => self.node.service().split(key, callback),
             RegionCommand::Merge(region) => self.node.service().merge(region, callback),
             RegionCommand::Transfer(region, to) => {
-                transfer_and_confirm(self.node.service(), region, to, callback);
+                self.node.service().transfer_and_confirm(region, to, callback);
             }
             RegionCommand::SetRegionBytes(bytes) => {
                 self.node.service().set_region_bytes(bytes, callback);
@@ -137,7 +136,7 @@ impl Backend for StoreBackend {
                     results: vec![OpResult::Value(Some(describe_repair(&appraisal).into()))],
                 };
                 let callback = KvCallback::new(move |answer| callback.answer(answer.map(text)));
-                repair_step(self.node.service(), lost, accepts_loss, callback);
+                self.node.service().repair(lost, accepts_loss, callback);
             }
             RegionCommand::SetLeaderZone(zone) => {
                 self.node.service().set_leader_zone(zone, callback);

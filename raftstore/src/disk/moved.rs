@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, statat, unlinkat};
 
 use super::held::Held;
 use super::owner;
-use crate::internal::OUTDATED_FILE;
+use crate::disk::OUTDATED_FILE;
 
 const COPY_FILE: &str = "copy.tmp";
 

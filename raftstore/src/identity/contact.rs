@@ -49,7 +49,6 @@ impl Claim {
 
     /// Completes what a transport has `found` with all stores that this one has ever met, even if its
     /// log has yet to name them. Leaves out those that have left the cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn contacts(&self, mut found: BTreeMap<StoreId, Contact>) -> BTreeMap<StoreId, Contact> {
         let record = self.record.lock();

@@ -34,7 +34,6 @@ impl StoreFile {
     }
 
     /// Returns whether this store has heard that it was given up.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_given_up(&self) -> bool {
         self.standing.phase == Phase::HasLeft && self.is_fenced(self.store)

@@ -54,10 +54,10 @@
 //! the process, and no store ends with them.
 
 mod apply;
-pub(crate) mod election;
+mod election;
 mod handle;
 mod host;
-pub(crate) mod lifecycle;
+mod lifecycle;
 pub mod metrics;
 mod monitor;
 pub mod ready_loop;
@@ -80,8 +80,10 @@ use crate::wal::WalError;
 
 pub use crate::forward::{Proposal, Service};
 pub use crate::pass::Pass;
+pub use election::elect_first;
 pub use handle::NodeHandle;
 pub use host::Ticker;
+pub use lifecycle::save_if_damaged;
 pub use monitor::stores::StoreStatus;
 pub use monitor::watch::{ClusterView, ClusterWatch};
 

@@ -18,7 +18,7 @@
 //! **Quotas.** The free space that a disk reports leaves out a user's quota. So while writes fail
 //! for lack of space, our state machines take the disk to have none.
 //!
-//! **GroupCommit.** At full speed, a save would take most of the disk's time away from the log.
+//! **Pacing.** At full speed, a save would take most of the disk's time away from the log.
 //! [`Pacer`] therefore spreads it over the time until the next one is due, up to two seconds. A
 //! save that takes longer than that anyway has no pauses.
 //!
@@ -181,13 +181,11 @@ impl SaveSchedule {
     }
 
     /// Asks for slow saves. The machine must [hurry](Self::hurry) one if memory is short, or something waits for it.
-    #[doc(hidden)]
     pub fn slow_down(&mut self) {
         self.is_slow = true;
     }
 
     /// Notes the size of the state that was loaded on startup, before any entry was applied to it.
-    #[doc(hidden)]
     pub fn loaded(&mut self, state_bytes: u64) {
         self.saved_state_bytes = Some(state_bytes);
     }
@@ -215,20 +213,17 @@ impl SaveSchedule {
     }
 
     /// Notes that the write of another file, such as a log segment, has failed for lack of space.
-    #[doc(hidden)]
     pub fn ran_out_of_space(&mut self) {
         self.shortage_ticks = SHORTAGE_TICKS;
     }
 
     /// Returns whether writes fail for lack of space. [`SaveSizes::free_bytes`] should then be 0.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         self.shortage_ticks > 0 || self.exceeds_quota()
     }
 
     /// Returns whether a quota has prevented the last save.
-    #[doc(hidden)]
     #[must_use]
     pub fn exceeds_quota(&self) -> bool {
         self.quota_failures > 0
@@ -348,7 +343,6 @@ impl SaveSchedule {
 
     /// Returns how many bytes of retired segments the log should keep beyond its own bound. It needs
     /// them again before the next save, and would otherwise fill new ones with zeros.
-    #[doc(hidden)]
     #[must_use]
     pub fn spare_log_bytes(&self, sizes: &impl SaveSizes) -> u64 {
         let bytes = self.interval_bytes(sizes).saturating_sub(LOG_BYTES_REUSED);
@@ -422,7 +416,6 @@ impl Pacer {
     }
 
     /// Returns whether a slow save is ahead. It can then afford the CPU time of more and smaller syncs.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_time_to_spare(&self, written: u64, elapsed_millis: u128) -> bool {
         self.pause_millis(written, elapsed_millis) == Some(Pacer::SLOW_PAUSE_MILLIS)

@@ -52,14 +52,12 @@ impl Delays {
 
 impl<M: Machine> Store<M> {
     /// Notes how long a write with a sync has taken. Call this before [`Store::persisted`].
-    #[doc(hidden)]
     pub fn time_sync(&mut self, time: u64) {
         self.delays.syncs.push_front(TimedSync { tick: self.now, time, bytes: 0 });
         self.delays.syncs.truncate(SYNCS_MAX);
     }
 
     /// Notes how late the next [`Store::tick`] is.
-    #[doc(hidden)]
     pub fn time_tick(&mut self, late: u64) {
         let (now, election) = (self.now, u64::from(self.config.election_ticks));
         let Delays { syncs, pauses, sync, bare_sync, pause, .. } = &mut self.delays;

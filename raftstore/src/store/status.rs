@@ -72,16 +72,12 @@ pub struct DiskStatus {
     /// The bytes that a new file may take, or `None` if no limit is known.
     pub room: Option<u64>,
     /// How long a sync usually takes, or `None` if there have been too few.
-    #[doc(hidden)]
     pub sync_micros: Option<u64>,
     /// The same without the time that any disk would need for the data, or else 0.
-    #[doc(hidden)]
     pub bare_sync_micros: u64,
     /// The loop has lately stood still for this long several times.
-    #[doc(hidden)]
     pub pause_micros: u64,
     /// The size of all entries since the start.
-    #[doc(hidden)]
     pub written_bytes: u64,
 }
 

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 
 use super::{Packet, PacketTransport, Receiver, SendError, SnapshotSink, SnapshotStream};
 use crate::codec::message::PeerMessage;
-use crate::identity::contact::Contact;
+use crate::identity::Contact;
 use crate::identity::{Claim, Objection};
 use crate::region::{Region, StoreId};
 

@@ -8,7 +8,7 @@ use super::tcp::TcpTransport;
 use super::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
-use crate::identity::contact::Contact;
+use crate::identity::Contact;
 use crate::region::{Region, StoreId};
 
 /// Connects stores in the same process directly, and all others over the network.

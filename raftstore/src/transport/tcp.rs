@@ -37,7 +37,7 @@ use super::tls::{MaybeTlsStream, Side, Tls};
 use super::{Packet, PacketTransport, Receiver, SendError, SnapshotStream, account};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
-use crate::identity::contact::Contact;
+use crate::identity::Contact;
 use crate::region::{Region, StoreId};
 use crate::transport::frame::SERVICE_BYTES_MAX;
 use link::Link;
@@ -203,7 +203,6 @@ impl TcpTransport {
     }
 
     /// Returns whether anything has ever connected to that address.
-    #[doc(hidden)]
     #[must_use]
     pub fn was_reached(&self) -> bool {
         self.listener.was_reached.load(std::sync::atomic::Ordering::Relaxed)

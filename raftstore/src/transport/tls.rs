@@ -41,7 +41,7 @@ pub use session::Session;
 pub use stream::MaybeTlsStream;
 pub(crate) use stream::Wait;
 
-use crate::internal::RateLimit;
+use crate::rate_limit::RateLimit;
 
 /// All certificates are for this name.
 pub const NAME: &str = "raftkv";

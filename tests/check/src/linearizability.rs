@@ -175,8 +175,6 @@ pub enum Judgement {
     },
 }
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Judgement {
     /// Succeeds only if the history is known to be linearizable.
     pub fn into_result(self) -> Result<(), String> {

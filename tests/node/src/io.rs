@@ -183,4 +183,14 @@ impl<N: Node> Io<N> {
             self.disk_at_outage = Some(self.disk.clone());
         }
     }
+
+    /// Returns all files of the node, with their names.
+    pub fn files(&self) -> impl Iterator<Item = (&str, Vec<u8>)> {
+        self.disk.files()
+    }
+
+    /// Ends the run after the current call, since that has broken a promise, perhaps about an entry.
+    pub fn fail(&mut self, promise: &'static str, how: String, entry: Option<u64>) {
+        self.broken = Some(Broken { entry, ..Broken::new(promise, how) });
+    }
 }

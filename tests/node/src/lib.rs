@@ -68,14 +68,14 @@
 
 mod answers;
 mod calm;
-mod cases;
+#[doc(hidden)]
+pub mod cases;
 mod clients;
 mod clues;
 mod cluster;
-mod costs;
-mod disk;
 #[doc(hidden)]
-pub mod internal;
+pub mod costs;
+mod disk;
 mod io;
 mod naming;
 mod net;
@@ -84,12 +84,17 @@ mod plan;
 mod report;
 mod request;
 mod safety;
-mod suite;
+#[doc(hidden)]
+pub mod suite;
 mod trace;
-mod traffic;
-mod trial;
-mod watch;
-mod world;
+#[doc(hidden)]
+pub mod traffic;
+#[doc(hidden)]
+pub mod trial;
+#[doc(hidden)]
+pub mod watch;
+#[doc(hidden)]
+pub mod world;
 
 use std::fmt::Debug;
 

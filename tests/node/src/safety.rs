@@ -26,6 +26,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Adds what only the page shows: the applied index, and whether the log is the one on disk.
+    #[must_use]
+    pub fn with_details(self, applied: Index, is_on_disk: bool) -> Status {
+        Status { applied, is_on_disk, ..self }
+    }
+
     /// Describes a node. `log` has the term of each entry, from index 1 on.
     pub fn new(
         term: u64,

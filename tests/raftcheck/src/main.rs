@@ -28,7 +28,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, value_parser};
-use raftkv_node::internal::{CASES, Case, Setup, parse_seeds};
+use raftkv_node::cases::{CASES, Case};
+use raftkv_node::suite::parse_seeds;
+use raftkv_node::trial::Setup;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::process::{Process, Program, TIMEOUT_SECS};

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Instant;
 
-use raftkv_node::internal::{PANIC, fail, files};
+use raftkv_node::world::PANIC;
 use raftkv_node::{Answer, Io, Node, Request, Status};
 
 use crate::process::{ABANDONED, DEATH, PROTOCOL, Process, Program, Trouble, check_reply};
@@ -88,7 +88,7 @@ impl Node for Piped {
 
         // Every language can take a seed of 31 bits.
         let seed = io.random(0..1 << 31);
-        let files = files(io).map(|(name, bytes)| (name.to_owned(), Data(bytes))).collect();
+        let files = io.files().map(|(name, bytes)| (name.to_owned(), Data(bytes))).collect();
         let (id, peers, log_limit) = (io.id(), io.peers(), io.log_limit());
         node.call(&Call::Start { id, peers, seed, log_limit, files }, io);
         node
@@ -125,7 +125,7 @@ impl Piped {
             // A program that has never started a node has no Raft to blame.
             promise = if self.pool.has_started.get() { PANIC } else { PROTOCOL };
         }
-        fail(io, promise, how, self.entry);
+        io.fail(promise, how, self.entry);
     }
 
     fn try_call(&mut self, call: &Call<'_>, io: &mut Io<Self>) -> Result<(), Trouble> {

@@ -9,7 +9,9 @@ use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use raftkv_check::child::{ProcessGroup, printable};
-use raftkv_node::internal::{ENDLESS, HANG, PANIC};
+use raftkv_node::traffic::ENDLESS;
+use raftkv_node::watch::HANG;
+use raftkv_node::world::PANIC;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use tempfile::TempDir;

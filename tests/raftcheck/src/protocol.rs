@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use raftkv_node::internal::with_details;
 use raftkv_node::{Op, Request, RoleKind, Status};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -236,7 +235,7 @@ impl TryFrom<NodeStatus> for NewStatus {
         }
 
         let status = Status::new(term.unwrap_or(0), role, commit, log.unwrap_or_default());
-        let status = with_details(status, applied.into(), on_disk);
+        let status = status.with_details(applied.into(), on_disk);
         Ok(NewStatus(Some(status.after_snapshot(snapshot))))
     }
 }

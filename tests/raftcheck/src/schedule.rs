@@ -7,7 +7,7 @@ use std::thread;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::{Condvar, Mutex};
-use raftkv_node::internal::Case;
+use raftkv_node::cases::Case;
 
 use crate::piped::Abandoned;
 use crate::verdict::{Failure, Fault, Judge, Subject, Verdict};

@@ -7,7 +7,10 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use raftkv_node::internal::{Case, Costs, HANG, REPETITION, SAME_RUN, Setup, Trial};
+use raftkv_node::cases::{Case, SAME_RUN};
+use raftkv_node::costs::Costs;
+use raftkv_node::trial::{REPETITION, Setup, Trial};
+use raftkv_node::watch::HANG;
 
 use crate::piped::{Abandoned, Piped, Pool};
 use crate::process::{KILLED, PROTOCOL, Program, TIMEOUT_SECS};

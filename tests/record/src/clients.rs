@@ -104,8 +104,6 @@ impl Recorder {
     }
 }
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Recorder {
     /// Like [`Recorder::set_proposals`], for entries that [`Recorder::entries`] has described.
     pub fn set_proposed_entries(&self, id: NodeId, entries: Vec<LogId>) {

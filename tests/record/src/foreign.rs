@@ -8,8 +8,6 @@ use super::view::ServerView;
 use super::words::{self, ServerAction, Weight};
 use super::{Recorder, Trigger};
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Recorder {
     /// Adds a message that is sent with the next event, and returns its number.
     pub fn foreign_sent(&self, from: u64, to: u64, term: Term, kind: &str, text: String) -> usize {

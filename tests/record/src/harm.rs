@@ -8,8 +8,6 @@ use super::answers::Placed;
 use super::view::ServerView;
 use super::{Recorder, Recording, entry_name};
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Recorder {
     /// Describes the harm after the last event, if there is any.
     pub fn harm(&self) -> Option<String> {

@@ -8,8 +8,6 @@ use super::details::KeysView;
 /// The page has room for this many keys, and only counts the others.
 const KEYS_SHOWN: usize = 8;
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Recorder {
     /// Makes the recording include keys. Most don't, since their pages can't show them.
     pub fn follow_keys(&self) {

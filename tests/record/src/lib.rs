@@ -430,8 +430,7 @@ impl Recorder {
     }
 
     /// Drops all events so far, unless the recording has a gap. `cuts` is as in
-    /// [`Recorder::network`]. Public for the harness; any release may remove this.
-    #[doc(hidden)]
+    /// [`Recorder::network`].
     pub fn clear(&self, cuts: &[(u64, u64)]) {
         let mut recording = self.recording.lock();
         if !recording.gap.is_empty() {

@@ -14,8 +14,6 @@ pub struct Bookmark {
     flying: Vec<usize>,
 }
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Recorder {
     pub fn bookmark(&self) -> Bookmark {
         let recording = self.recording.lock();

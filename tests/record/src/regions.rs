@@ -14,8 +14,6 @@ use super::view::ServerView;
 use super::words::{self, ServerAction, Weight, list};
 use super::{Recorder, Trigger};
 
-/// Public for the harness; any release may remove this.
-#[doc(hidden)]
 impl Recorder {
     /// Returns a recorder for the servers, messages and entries of a region.
     pub fn of_region(&self, region: u64) -> Recorder {

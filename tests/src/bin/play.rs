@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use harness::internal::script_lines;
 use harness::mutants::broken_rules;
 use harness::script::{self, Play};
 
@@ -105,7 +104,7 @@ fn read_line(unread: &mut VecDeque<String>) -> Result<Option<String>, String> {
         let mut text = String::new();
         let read = io::stdout().flush().and_then(|()| io::stdin().read_line(&mut text));
         read.map_err(|e| e.to_string())?;
-        unread.extend(script_lines(&text));
+        unread.extend(harness::script::split_lines(&text));
     }
     Ok(unread.pop_front().map(|line| line.trim().to_owned()))
 }

@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::io::{self, Write};
 
-use harness::internal::ContinuedRun;
 use harness::lab::Recorder;
+use harness::lab::live::continued::ContinuedRun;
 use harness::script::without_outputs;
 use serde_json::Value;
 

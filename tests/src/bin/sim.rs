@@ -21,8 +21,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use clap::Parser;
-use harness::chaos::{self, Cuts, FailedSeed, Injected, SeedReport};
-use harness::internal::{REPAIR_SEEDS, failure_kind, shrink};
+use harness::chaos::{self, Cuts, FailedSeed, Injected, REPAIR_SEEDS, SeedReport, shrink};
 use harness::linearizability::{self, lists};
 
 /// Simulate clusters with random faults, one per seed
@@ -188,7 +187,7 @@ fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
             match ran {
                 Ok(report) => results.0.add(&report, args.hashes || args.seed.is_some()),
                 Err(what) if args.keep_going => {
-                    eprintln!("seed {seed} fails: {}", failure_kind(&what));
+                    eprintln!("seed {seed} fails: {}", what.kind());
                     results.1.push(*what);
                 }
                 Err(what) => {
@@ -250,7 +249,7 @@ type Failures = BTreeMap<String, BTreeSet<u64>>;
 fn by_kind(found: &[FailedSeed]) -> Failures {
     let mut kinds = Failures::new();
     for failure in found {
-        kinds.entry(failure_kind(failure)).or_default().insert(failure.seed);
+        kinds.entry(failure.kind()).or_default().insert(failure.seed);
     }
     kinds
 }

@@ -9,7 +9,6 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kv_db::internal::program;
 use kv_db::{Answer, Op, OpResult, Program, Request};
 
 use crate::clients::TestClient;
@@ -56,7 +55,7 @@ impl TestClient for PipelineClient {
         // Without Lua, a program of plain commands has the same reads, checks and writes.
         (self.is_write && self.rng.u8(..6) == 0).then(|| match cfg!(feature = "stores") {
             true => Program::eval(SCRIPT, self.keys.to_vec(), Vec::new()),
-            false => program(request.ops.clone(), Vec::new(), true),
+            false => Program::new(request.ops.clone(), Vec::new(), true),
         })
     }
 

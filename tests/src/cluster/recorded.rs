@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_db::engine::MemReader;
-use kv_db::internal::read_locked;
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, Op, RegionSnapshot, Request};
 use raft::Index;
@@ -179,7 +178,7 @@ impl Recorded {
         // Asking the directory would be an event of the simulation, and may need a leader.
         let data = self.stores().into_iter().filter_map(|store| self.last_data(store));
         let mut last_uses = BTreeMap::<RegionId, Option<Time>>::new();
-        for state in data.flat_map(|data| read_locked(&data, |data| data.regions())) {
+        for state in data.flat_map(|data| data.read(|data| data.regions())) {
             let uses = self.used_keys.iter().filter(|(key, _)| state.region.contains(key));
             let last = last_uses.entry(state.region.id).or_default();
             *last = uses.map(|(_, at)| *at).max().max(*last);

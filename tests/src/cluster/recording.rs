@@ -1,7 +1,7 @@
 //! Describes the requests of a simulated cluster and their answers for the lab.
 
 use bytes::Bytes;
-use kv_db::command::StepSummary;
+use kv_db::command::summary::StepSummary;
 use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request, Session};
 use raft::NodeId;
 use raftstore::{Refusal, StoreId, Unknown};

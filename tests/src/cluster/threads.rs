@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_db::engine::{MemReader, Read as _};
-use kv_db::internal::start_on;
 use kv_db::node::{KvNode, KvStartError, NodeOptions, open_directory, take_over};
 use kv_db::service::KvService;
 use kv_db::{Cf, KvCallback, Query, RegionSnapshot, Request};
@@ -138,7 +137,7 @@ impl ThreadCluster {
         options.node.store.log_gc_count_limit = self.options.log_gc_count_limit;
 
         let transport = self.network.transport(store);
-        let started = start_on(self.directory(store)?, options, transport, |machine| {
+        let started = KvNode::start_on(self.directory(store)?, options, transport, |machine| {
             create_missing(machine, &founders, self.options.regions);
         });
         match started {

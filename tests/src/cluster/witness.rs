@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_db::command::StepSummary;
-use kv_db::internal::committed_locks;
+use kv_db::command::summary::{StepSummary, committed_locks};
 use kv_db::{KvCallback, KvMachine, Op, OpResult, Request, Session};
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::Command;

@@ -7,7 +7,7 @@
 //! It listens on 127.0.0.1, and accepts the hosts `127.0.0.1`, `localhost` and `[::1]` with any
 //! port, so that a forwarded port works. Other hosts and other sites get status 403.
 
-pub(crate) mod continued;
+pub mod continued;
 mod guard;
 
 use std::fs::read_to_string;

@@ -65,7 +65,7 @@ impl PlantedGrader {
     }
 
     /// Like [`PlantedGrader::grade`], but only runs this check, if one is given.
-    pub(crate) fn grade_check(
+    pub fn grade_check(
         &self,
         stages: &[Stage],
         check: Option<&str>,

@@ -113,7 +113,7 @@ impl Script {
 
 /// Splits a file or typed input into the lines that it appears to have. Editors and web pages
 /// bring their own line ends and spaces, byte order marks and zero-width spaces.
-pub(crate) fn split_lines(text: &str) -> Vec<String> {
+pub fn split_lines(text: &str) -> Vec<String> {
     let plain = |c: char| match c {
         '\u{feff}' | '\u{200b}' => None,
         '\r' | '\u{85}' | '\u{2028}' | '\u{2029}' => Some('\n'),

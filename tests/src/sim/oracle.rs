@@ -48,9 +48,9 @@ use raft::{
     Body, Entry, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
 };
 use raftstore::applier::{LogEvent, Task};
-use raftstore::machine::SPLIT_START;
 use raftstore::machine::{Machine, SPLIT_START};
-use raftstore::store::internal::{Repair, TailOrder};
+use raftstore::store::repair::Repair;
+use raftstore::store::tail::TailOrder;
 use raftstore::store::{Batch, Store};
 use raftstore::wal::WalStats;
 use raftstore::{Epoch, Region, RegionId, StoreId};

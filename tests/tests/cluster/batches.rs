@@ -6,8 +6,8 @@ use crossbeam::channel::Receiver;
 use harness::cluster::Cluster;
 use harness::filter::{Drop, Which};
 use harness::sim::{Time, ms};
+use kv_db::Program;
 use kv_db::command::VALUE_BYTES_MAX;
-use kv_db::internal::program;
 use kv_db::service::KvService;
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpError, OpResult, Request};
 use raftstore::{RegionId, StoreId};
@@ -156,7 +156,7 @@ fn other_work_gets_its_turn_at_keys_that_batches_always_hold() {
             assert!(matches!(answer.try_recv(), Ok(Ok(_))), "{ops:?} through {store:?}");
         }
 
-        let script = program(transfer().ops, Vec::new(), true);
+        let script = Program::new(transfer().ops, Vec::new(), true);
         let answer = begin(&mut cluster, store, |it, done| it.run_program(script.clone(), done));
         keep_busy(&mut cluster);
         answer.try_recv().expect("the script has ended").expect("it has succeeded");
@@ -288,7 +288,7 @@ fn a_culprit_that_is_not_the_longest_request_is_found_by_halving() {
 fn a_script_that_waits_for_a_lock_holds_up_no_other_on_its_free_keys() {
     let mut cluster = with_stuck_locks();
     let [_, free] = [pair("h", "q"), vec![Op::add("q", 1)]].map(|ops| {
-        let script = program(ops, Vec::new(), true);
+        let script = Program::new(ops, Vec::new(), true);
         begin(&mut cluster, S1, |it, done| it.run_program(script.clone(), done))
     });
     cluster.run_for(TIMEOUT / 2);

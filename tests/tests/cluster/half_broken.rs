@@ -2,9 +2,8 @@
 
 use harness::cluster::Cluster;
 use harness::filter::{Drop, MessageKind, Which};
-use harness::internal::slow_link;
 use harness::sim::{Time, ms};
-use kv_db::internal::program;
+use kv_db::Program;
 use kv_db::service::{KvService, StoreHealth, Trouble};
 use kv_db::{Error, KvCallback, Op, OpResult, Request};
 use raftstore::{RegionId, StoreId};
@@ -41,7 +40,7 @@ fn cut(cluster: &mut Cluster, links: &[(u64, u64)]) {
 
 fn must_serve(cluster: &mut Cluster, store: StoreId) {
     let writes = vec![Op::add("a", 1), Op::add("z", 1)];
-    let script = program(writes.clone(), Vec::new(), true);
+    let script = Program::new(writes.clone(), Vec::new(), true);
     ask(cluster, store, |it, done| it.run_program(script.clone(), done)).0.expect("a script");
 
     let mut request =
@@ -200,7 +199,9 @@ fn a_few_slow_syncs_before_an_idle_time_move_no_leader() {
 
 fn delay(cluster: &mut Cluster, links: &[(u64, u64)], time: Time) {
     let sim = cluster.sim_mut().expect("simulated");
-    links.iter().for_each(|(from, to)| slow_link(sim, StoreId(*from), StoreId(*to), time));
+    links
+        .iter()
+        .for_each(|(from, to)| sim.world_mut().slow_link(StoreId(*from), StoreId(*to), time));
 }
 
 #[test]

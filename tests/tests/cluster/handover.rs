@@ -2,7 +2,6 @@
 
 use harness::cluster::Cluster;
 use harness::sim::{Time, ms};
-use kv_db::internal::transfer_and_confirm;
 use kv_db::service::Trouble;
 use kv_db::{Op, OpResult};
 use raftstore::{RegionId, StoreId};
@@ -38,7 +37,7 @@ fn transfer(
 ) -> Result<(), String> {
     let began = cluster.now();
     let (answer, cause) =
-        ask(cluster, through, |it, done| transfer_and_confirm(it, region, to, done));
+        ask(cluster, through, |it, done| it.transfer_and_confirm(region, to, done));
     assert!(cluster.now() < began + 2 * TIMEOUT);
 
     match &answer.map_err(|why| format!("{why}. {}", cause.unwrap_or_default()))?.results[..] {

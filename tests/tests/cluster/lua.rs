@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use harness::cluster::Cluster;
 use harness::sim::{Time, ms};
-use kv_db::internal::{Script, program};
+use kv_db::redis::script::Script;
 use kv_db::{Answer, KvCallback, Op, OpResult, Program, Request};
 use raftstore::{RegionId, StoreId};
 
@@ -209,7 +209,7 @@ fn computed(line: &'static str, keys: usize) -> Program {
     let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
     let mut ops = Vec::new();
     let scripts = vec![(Script::add_slot(&mut ops), Script::command(args[1..=keys].into(), args))];
-    program(ops, scripts, /* is_transaction */ false)
+    Program::new(ops, scripts, /* is_transaction */ false)
 }
 
 #[test]

@@ -5,7 +5,6 @@ use crossbeam::channel::bounded;
 use harness::cluster::Cluster;
 use harness::filter::{Drop, MessageKind, Which};
 use harness::sim::{Time, ms};
-use kv_db::internal::deferred;
 use kv_db::service::{KvService, Trouble};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{RegionId, StoreId};
@@ -26,7 +25,7 @@ pub(crate) fn ask(
     let (sender, receiver) = bounded(1);
     cluster.with_service(store, &mut |service| {
         let sender = sender.clone();
-        call(service, deferred(move |answer| drop(sender.send(answer.settle().ok()))));
+        call(service, KvCallback::deferred(move |answer| drop(sender.send(answer.settle().ok()))));
     });
     cluster.wait_for("an answer", |_| receiver.try_recv().ok()).expect("no region changes")
 }

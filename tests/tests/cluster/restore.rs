@@ -41,7 +41,8 @@ impl Line {
     fn restore(&mut self, backup: &RegionSnapshot, errors: [i64; 3]) {
         self.began += self.cluster.now();
         let options = SimOptions::new(3, self.seed);
-        let mut sim = harness::internal::restore(options, backup.clone()).expect("it starts");
+        let mut sim =
+            harness::cluster::SimCluster::restored(options, backup.clone()).expect("it starts");
         for (store, error) in (1..).map(StoreId).zip(errors) {
             sim.world_mut().set_clock(store, self.began.cast_signed() + error);
         }

@@ -48,7 +48,7 @@ fn ordinary_trouble_has_cases_for_every_oracle() {
 #[ignore = "long"]
 fn lost_majorities_are_repaired() {
     let kinds = ["first region repaired", "other region repaired", "lost store refused"];
-    run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
+    run_until_seen(harness::chaos::REPAIR_SEEDS.., &kinds);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn recover_gets_every_kind_of_directory() {
         "offline: foreign directory",
         "offline: loss reported",
     ];
-    run_until_seen(harness::internal::REPAIR_SEEDS.., &kinds);
+    run_until_seen(harness::chaos::REPAIR_SEEDS.., &kinds);
 }
 
 /// In these seeds, the lost stores have merged regions that the repaired cluster still has.
@@ -85,7 +85,7 @@ fn recover_follows_merges_that_only_the_lost_stores_know() {
 fn a_repair_is_judged_with_the_merges_and_splits_that_follow_the_loss() {
     let seed = 1_100_072_114_687;
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
-    run_until_seen(harness::internal::AIMED_SEEDS.., &["lag that only the repair reveals"]);
+    run_until_seen(harness::chaos::AIMED_SEEDS.., &["lag that only the repair reveals"]);
 }
 
 /// In this seed, a leader commits alone after the second voter has already applied its own promotion.
@@ -284,6 +284,6 @@ fn shrinking_keeps_the_kind_of_failure() {
         Some(if has_cause { "write # is lost" } else { "no leader" }.to_owned())
     };
 
-    let smallest = harness::internal::shrink(&failure, Duration::from_secs(3600), &run);
+    let smallest = harness::chaos::shrink(&failure, Duration::from_secs(3600), &run);
     assert_eq!(smallest.expect("it fails again").faults, Some([1].into()));
 }

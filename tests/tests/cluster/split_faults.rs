@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use harness::cluster::Cluster;
 use harness::filter::{Drop, MessageFilter, Partition, Passage, Which};
 use harness::sim::{SimOptions, ms};
-use kv_db::command::StepSummary;
+use kv_db::command::summary::StepSummary;
 use kv_db::{Answer, Background, CheckpointOptions, KvCallback, KvMachine, Op, OpResult, Request};
 use raft::Body;
 use raftstore::codec::message::PeerMessage;

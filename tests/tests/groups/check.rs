@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use harness::cluster::Cluster;
 use harness::filter::MessageKind;
 use kv_db::Cf;
-use kv_db::internal::{disk_probe, is_admin};
+use kv_db::command::summary::{disk_probe, is_admin};
 use raft::{Entries, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::{Command, CommandKind};

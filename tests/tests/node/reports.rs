@@ -6,7 +6,8 @@ use std::panic::{UnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use harness::node::{Answer, Cluster, Io, Node, Op, Request, RoleKind, Status, check};
-use raftkv_node::internal::{Costs, Setup};
+use raftkv_node::costs::Costs;
+use raftkv_node::trial::Setup;
 
 use crate::example::{Message, Raft};
 

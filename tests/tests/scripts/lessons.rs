@@ -1,6 +1,6 @@
 //! Tests of what the lab's moving view needs from scripts, and of the help for those who type them.
 
-use harness::internal::ContinuedRun;
+use harness::lab::live::continued::ContinuedRun;
 
 use super::*;
 

@@ -86,7 +86,6 @@ use children::Children;
 use journal::KeyAnswer;
 use schedule::{Fault, Plan};
 pub use servers::TestedPrograms;
-#[doc(hidden)]
 pub use suite::main;
 use wires::Wires;
 

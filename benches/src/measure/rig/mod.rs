@@ -2,7 +2,7 @@
 //! this folder, so all sides of a comparison have the same client, disks and warm-up.
 
 pub(crate) mod client;
-pub(crate) mod disks;
+pub mod disks;
 pub(crate) mod reading;
 
 use std::cell::RefCell;

@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv_db::engine::{MemReader, Read as _};
-use kv_db::internal::Cluster;
 use kv_db::node::KvNode;
+use kv_db::node::cluster::Cluster;
 use kv_db::{Cf, KvCallback, KvMachine, Op, Request};
 use raftstore::node::{NodeHandle, Proposal};
 use raftstore::{Epoch, RegionId};

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use kv_db::internal::resp::put_command;
+use kv_db::redis::resp::put_command;
 
 /// How long a server may take to start, or to answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@
 //! with or without a [delay](crate::delay). Their state machine does nothing but validate commands,
 //! so the results cover everything except for the storage engine.
 
-use kv_db::internal::open_unsynced;
+use kv_db::node::unsynced::open_unsynced;
 use kv_db::node::{directory_opener, open_directory};
 use raftstore::disk::WriteRoute;
 
@@ -32,7 +32,7 @@ fn variants() -> [(&'static str, OpenDisk); 4] {
 }
 
 /// Checks the options, and then runs the measurement or the comparison that they ask for.
-pub(crate) fn try_run(options: &FigureOptions) -> Result<(), String> {
+pub fn try_run(options: &FigureOptions) -> Result<(), String> {
     options.check_e2e()?;
     routes_on(&options.dir, &options.disk)?;
 

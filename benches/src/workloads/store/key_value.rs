@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_db::internal::Cluster as LocalCluster;
 use kv_db::node::KvNode;
+use kv_db::node::cluster::Cluster as LocalCluster;
 use kv_db::{Answer, KvCallback, Op, Request};
 use raftstore::node::{Pass, Proposal};
 use raftstore::{Epoch, RegionId};

@@ -21,8 +21,8 @@ use std::path::PathBuf;
 use std::process;
 use std::time::{Duration, Instant};
 
-use kv_db::internal::Cluster;
 use kv_db::node::KvNode;
+use kv_db::node::cluster::Cluster;
 use kv_db::{KvCallback, Op};
 use raftstore::{RegionId, StoreChange};
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kv_db::internal::spread_key;
+use kv_db::node::spread::spread_key;
 
 use crate::measure::processes::{Outcome, Processes, free_addresses, server_command};
 use crate::workloads::store::connection::{Connection, PATIENCE, encode};

@@ -47,18 +47,16 @@ pub(crate) mod body;
 pub(crate) mod checked;
 pub mod encoding;
 pub mod limits;
-pub(crate) mod pattern;
-pub(crate) mod remedy;
+pub mod pattern;
+pub mod remedy;
 pub(crate) mod results;
 pub(crate) mod step;
-mod summary;
+pub mod summary;
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 use raftstore::StoreChangeError;
-
-pub use self::summary::StepSummary;
 
 pub const KEY_BYTES_MAX: usize = 64 << 10;
 /// Also applies to the result of [`Op::Append`].
@@ -327,6 +325,19 @@ impl<B> Op<B> {
     #[must_use]
     pub fn is_range(&self) -> bool {
         matches!(self, Op::Scan { .. } | Op::Keys { .. } | Op::Count { .. } | Op::DeleteAll)
+    }
+
+    /// Matches writes that return the old value. These have no effect if the value doesn't fit
+    /// into the response.
+    #[must_use]
+    pub fn returns_old(&self) -> bool {
+        matches!(
+            self,
+            Op::Put { return_old: true, .. }
+                | Op::PutExpiring { return_old: true, .. }
+                | Op::Delete { return_old: true, .. }
+                | Op::CompareAndSet { .. }
+        )
     }
 
     /// Returns true if the operation only decides whether later ones are executed.

@@ -1,4 +1,4 @@
-//! Tells tools what a log entry of a cluster with several regions is about.
+//! Tells tools and checks what a log entry is about.
 
 use std::fmt;
 
@@ -6,8 +6,11 @@ use bytes::Bytes;
 use raft::Index;
 use raftstore::RegionId;
 
-use super::Request;
+use super::admin::Admin;
+use super::body::Mark;
+use super::results::Locked;
 use super::step::{Commit, Step};
+use super::{Request, Response};
 use crate::directory::Change;
 
 /// A step of a transaction across regions, or of a split, a move or a merge.
@@ -79,4 +82,44 @@ impl fmt::Display for StepSummary {
             StepSummary::Other(text) => f.write_str(text),
         }
     }
+}
+
+/// Returns true if a body is a valid change of the stores or of the clock.
+#[must_use]
+pub fn is_admin(body: &[u8]) -> bool {
+    matches!(Admin::decode(body), Ok(Some(_)))
+}
+
+/// Returns the version of the region that a lock is for, if the body is one.
+#[must_use]
+pub fn lock_version(body: &[u8]) -> Option<u64> {
+    match Step::decode(body).ok()?? {
+        Step::Lock(lock) => Some(lock.version),
+        _ => None,
+    }
+}
+
+/// Returns the locks in other regions whose shares a commit executes.
+#[must_use]
+pub fn committed_locks(body: &[u8]) -> Vec<(RegionId, Index)> {
+    let Ok(Some(Step::Commit(commit))) = Step::decode(body) else { return Vec::new() };
+    commit.others.iter().map(|(lock, _)| (lock.region, lock.index)).collect()
+}
+
+/// Returns the ticket in the response to a lock.
+#[must_use]
+pub fn ticket_in(response: &Response) -> Option<Index> {
+    if let Locked::Held(index, _) = Locked::of(response.clone())? { Some(index) } else { None }
+}
+
+/// Returns whether a request is refused in an entry of this term.
+#[must_use]
+pub fn is_stale_in(term: raft::Term, body: &[u8]) -> bool {
+    Mark::of(body).is_some_and(|mark| mark.term != term)
+}
+
+/// Returns the command with which a store measures a disk that seems slow.
+#[must_use]
+pub fn disk_probe() -> Bytes {
+    Step::Forget(Vec::new()).encode()
 }

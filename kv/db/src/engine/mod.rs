@@ -60,6 +60,7 @@ mod content;
 mod data;
 mod draining;
 mod keys;
+mod locks;
 pub(crate) mod rows;
 mod tree;
 mod value;
@@ -407,7 +408,7 @@ impl MemReader {
 
     /// Calls `read` with the current data, without creating a snapshot. Writes have to wait
     /// until it returns.
-    pub(crate) fn read<R>(&self, read: impl FnOnce(&dyn Read) -> R) -> R {
+    pub fn read<R>(&self, read: impl FnOnce(&dyn Read) -> R) -> R {
         let state = self.shared.lock();
         state.assert_whole();
         read(&state.content)

@@ -32,15 +32,16 @@ pub struct KvCallback<T = Response> {
 
 impl<T> KvCallback<T> {
     pub fn new(reply: impl FnOnce(Answer<T>) + Send + 'static) -> KvCallback<T> {
-        KvCallback::deferred(move |answer| match answer.settle() {
+        let reply = move |answer: LazyAnswer<T>| match answer.settle() {
             Ok((answer, _)) => reply(answer),
             Err(again) => again(KvCallback::new(reply)),
-        })
+        };
+        KvCallback { reply: Some(Box::new(reply)), has_deadline: false }
     }
 
-    /// Creates a callback that may have to execute a read itself.
-    pub(crate) fn deferred(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> KvCallback<T> {
-        KvCallback { reply: Some(Box::new(reply)), has_deadline: false }
+    /// Creates a callback whose owner may have to execute a read, and keeps a deadline of its own.
+    pub fn deferred(reply: impl FnOnce(LazyAnswer<T>) + Send + 'static) -> KvCallback<T> {
+        KvCallback { reply: Some(Box::new(reply)), has_deadline: true }
     }
 
     #[doc(alias = "Done")]

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raftstore::identity::ClusterId;
-use raftstore::internal::elect_first;
-use raftstore::node::{NodeError, NodeHandle};
+use raftstore::node::{NodeError, NodeHandle, elect_first};
 use raftstore::transport::PacketTransport;
 use raftstore::transport::local::Network;
 use raftstore::{RegionId, StoreChange, StoreId};

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
+use raftstore::identity::Contact;
 use raftstore::node::NodeHandle;
-use raftstore::store::internal::Contact;
 use raftstore::{RegionId, StoreStatus};
 
 use crate::machine::KvMachine;

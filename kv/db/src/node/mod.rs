@@ -9,12 +9,12 @@
 //! Nothing is modified before it's clear that the directory belongs to this store, its log is
 //! intact, and the log matches the data.
 
-pub(crate) mod cluster;
+pub mod cluster;
 mod error;
 pub(crate) mod files;
 mod list;
-pub(crate) mod spread;
-pub(crate) mod unsynced;
+pub mod spread;
+pub mod unsynced;
 pub(crate) mod workers;
 
 use std::path::{Path, PathBuf};
@@ -34,8 +34,9 @@ use raftstore::wal::{LogReader, WalOptions};
 use raftstore::{Machine, RecoveredRegion, RegionId, StoreId};
 
 pub use self::error::KvStartError;
-pub use self::files::{directory_opener, open_directory, take_over};
+pub use self::files::{directory_opener, fill, open_directory, take_over};
 use self::list::list_stores;
+pub use self::workers::script_stacks_bytes;
 use crate::command::Cf;
 use crate::engine::MemReader;
 use crate::heap::{Gauge, Heap};
@@ -73,7 +74,8 @@ pub struct NodeOptions {
     /// If `memory_used` reuses its readings, this must make it take a new one.
     pub refresh_memory: fn(),
     pub open_disk: fn(&Path) -> io::Result<Arc<dyn Disk>>,
-    pub(crate) heap: Option<Arc<Heap>>,
+    /// Stores that share an allocator must share this too.
+    pub heap: Option<Arc<Heap>>,
 }
 
 impl NodeOptions {
@@ -166,7 +168,8 @@ impl KvNode {
         KvNode::start_on(disk, options, transport, prepare)
     }
 
-    pub(crate) fn start_on(
+    /// Like [`KvNode::start_with`], on a disk that is already open.
+    pub fn start_on(
         disk: Arc<dyn Disk>,
         mut options: NodeOptions,
         transport: Arc<dyn PacketTransport>,
@@ -239,7 +242,8 @@ impl KvNode {
     }
 
     /// Returns true until the store has applied what was committed when it started. That takes no leader.
-    pub(crate) fn is_replaying(&self) -> bool {
+    #[must_use]
+    pub fn is_replaying(&self) -> bool {
         let mut replaying = self.replaying.lock();
         let lags = |(id, commit): &(RegionId, Index)| {
             self.node.status(*id).is_some_and(|status| status.applied < status.commit.min(*commit))

@@ -10,11 +10,11 @@
 //! | [`recovery`] | choosing the files to start from |
 //! | [`keeper`] | writing new checkpoints and deleting old ones |
 
-pub(crate) mod blocks;
-pub(crate) mod checkpoint;
+pub mod blocks;
+pub mod checkpoint;
 pub(crate) mod format1;
 pub(crate) mod keeper;
 pub(crate) mod lineage;
-pub(crate) mod recovery;
+pub mod recovery;
 pub(crate) mod session;
-pub(crate) mod snapshot;
+pub mod snapshot;

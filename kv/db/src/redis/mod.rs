@@ -24,7 +24,7 @@ mod float;
 mod interpreter;
 pub mod reply;
 pub mod resp;
-pub(crate) mod script;
+pub mod script;
 mod strings;
 pub mod table;
 mod unsupported;

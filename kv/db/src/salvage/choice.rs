@@ -39,7 +39,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{LogId, NodeId};
-use raftstore::store::internal::has_majority;
+use raftstore::store::repair::has_majority;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
 use self::gaps::Gaps;

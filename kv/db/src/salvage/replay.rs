@@ -13,11 +13,13 @@ use std::sync::Arc;
 
 use raft::{Entry, Index, LogId};
 use raftstore::command::{Command, Content};
-use raftstore::disk::Disk;
+use raftstore::disk::{Disk, OUTDATED_FILE};
 use raftstore::identity::{Phase, StoreFile};
-use raftstore::internal::{OUTDATED_FILE, log_before_damage, log_end};
 use raftstore::machine::{Halt, ReplicaChange};
-use raftstore::wal::{GroupLog, Inspection, LogReader, Lsn, Recovered, StartVerdict, WalError};
+use raftstore::wal::{
+    GroupLog, Inspection, LogReader, Lsn, Recovered, StartVerdict, WalError, log_before_damage,
+    log_end,
+};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use crate::engine::{MemEngine, RegionData, RegionState};

@@ -10,8 +10,8 @@
 use std::sync::Arc;
 
 use raftstore::disk::Disk;
+use raftstore::identity::offline::{given_up, is_foreign, is_old_copy, is_wiped};
 use raftstore::identity::{Phase, StoreFile};
-use raftstore::internal::{given_up, is_foreign, is_old_copy, is_wiped};
 
 use super::choice::combine::combine;
 use super::choice::{Candidates, Salvaged};

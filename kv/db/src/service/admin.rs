@@ -108,7 +108,8 @@ impl KvService {
         }
     }
 
-    pub(crate) fn transfer_and_confirm(&self, region: RegionId, to: StoreId, callback: KvCallback) {
+    /// Like [`KvService::transfer`], but only succeeds, and keeps the planner away, once the store leads.
+    pub fn transfer_and_confirm(&self, region: RegionId, to: StoreId, callback: KvCallback) {
         match self.check_live(region) {
             Ok(()) => Transfer::start(&self.context, region, to, callback),
             Err(why) => callback.answer(Err(why)),
@@ -123,7 +124,8 @@ impl KvService {
         }
     }
 
-    pub(crate) fn repair(
+    /// Takes the next step of `ctl repair`, or without `accepts_loss`, only looks.
+    pub fn repair(
         &self,
         stores: BTreeSet<StoreId>,
         accepts_loss: bool,

@@ -5,9 +5,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use kv_db::internal::arguments::database;
-use kv_db::internal::pattern;
-use kv_db::internal::resp::{Version, Writer};
+use kv_db::command::pattern;
+use kv_db::redis::arguments::database;
+use kv_db::redis::resp::{Version, Writer};
 
 use crate::limits;
 use crate::server::backup::Extent;

@@ -1,8 +1,8 @@
 //! `COMMAND`, which describes the commands. Its flags say what holds here, even where Redis differs.
 
 use bytes::Bytes;
-use kv_db::internal::resp::Writer;
-use kv_db::internal::table::{COMMANDS, Effect, InTransaction, Spec, find};
+use kv_db::redis::resp::Writer;
+use kv_db::redis::table::{COMMANDS, Effect, InTransaction, Spec, find};
 
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, is};

@@ -14,7 +14,7 @@
 //! store has heard no leader of the region since its start.
 
 use bytes::Bytes;
-use kv_db::internal::reply::Shape;
+use kv_db::redis::reply::Shape;
 use raftstore::cluster::STORES_MAX;
 use raftstore::{RegionId, StoreChange, StoreId};
 

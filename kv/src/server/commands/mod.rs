@@ -12,9 +12,9 @@ mod transactions;
 pub(crate) use ctl::HELP as CTL_HELP;
 
 use bytes::Bytes;
-use kv_db::internal::arguments::{Failure, integer, is, key};
-use kv_db::internal::resp::{Output, Version, Writer};
-use kv_db::internal::table::{ClientCommand, Handler, InTransaction, Spec};
+use kv_db::redis::arguments::{Failure, integer, is, key};
+use kv_db::redis::resp::{Output, Version, Writer};
+use kv_db::redis::table::{ClientCommand, Handler, InTransaction, Spec};
 
 use crate::limits;
 use crate::server::pipeline::Pipeline;

@@ -4,8 +4,8 @@
 //! regions that could have keys with the pattern's prefix.
 
 use bytes::Bytes;
-use kv_db::internal::pattern::bounds;
-use kv_db::internal::reply::Shape;
+use kv_db::command::pattern::bounds;
+use kv_db::redis::reply::Shape;
 
 use crate::command::{Cf, Op};
 use crate::server::commands::{Context, Failure, integer, is};

@@ -1,9 +1,9 @@
 //! `EVAL` and its variants, `SCRIPT`, and the commands that run like scripts.
 
 use bytes::Bytes;
-use kv_db::internal::resp::Version;
-use kv_db::internal::table::Spec;
-use kv_db::internal::{Mode, Script};
+use kv_db::redis::resp::Version;
+use kv_db::redis::script::{Mode, Script};
+use kv_db::redis::table::Spec;
 
 use crate::limits::SCRIPT_BYTES_MAX;
 use crate::server::commands::{Context, Failure, admin, integer, is, key};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_db::internal::table::{Handler, find};
+use kv_db::redis::table::{Handler, find};
 
 use crate::command::{Op, Request, Session};
 use crate::limits;

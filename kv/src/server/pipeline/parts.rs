@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 use std::mem;
 
 use bytes::Bytes;
-use kv_db::internal::reply::error_text;
-use kv_db::internal::{Remedy, needs_no_memory, never_adds};
+use kv_db::command::remedy::Remedy;
+use kv_db::redis::reply::error_text;
 
 use super::{Pipeline, ReplyStep};
 use crate::answer::{Answer, Error};
@@ -67,7 +67,7 @@ impl Pipeline {
         }
 
         let mut commands = self.take_commands();
-        let adds = |(_, ops): &Command| !ops.iter().all(never_adds);
+        let adds = |(_, ops): &Command| !ops.iter().all(Op::never_adds);
         let mut deletes =
             (0..commands.len()).filter(|at| is_write(&commands[*at]) && !adds(&commands[*at]));
         let delete = if self.parts.is_none() { deletes.next() } else { deletes.next_back() };
@@ -100,9 +100,9 @@ impl Pipeline {
 
         let mut olds = probed.results.into_iter();
         let mut may_pass = |op: &Op| match old_value(op).and_then(|_| olds.next()) {
-            _ if !lacks_memory(&why) => never_adds(op),
-            None => needs_no_memory(op, None),
-            Some(OpResult::Value(old)) => needs_no_memory(op, old.as_deref()),
+            _ if !lacks_memory(&why) => op.never_adds(),
+            None => op.needs_no_memory(None),
+            Some(OpResult::Value(old)) => op.needs_no_memory(old.as_deref()),
             // The value didn't fit into the response, so the leader has to decide.
             Some(_) => true,
         };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_db::internal::table::COMMANDS;
+use kv_db::redis::table::COMMANDS;
 use raftstore::{Epoch, Refusal, Region, RegionId, StoreId, Unknown};
 
 use crate::answer::{self, Error};

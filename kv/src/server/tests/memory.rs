@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use kv_db::internal::resp::put_command;
+use kv_db::redis::resp::put_command;
 use parking_lot::Mutex;
 use raft::{Entries, Entry, LogId, Run};
 use raftstore::command::{CommandKind, encode};
@@ -143,7 +143,7 @@ impl State {
         let passes = |op: &Op| {
             let state = self.machine.reader().snapshot();
             let old = op.key().and_then(|key| state.get(Cf::Default, key));
-            kv_db::internal::needs_no_memory(op, old.as_deref())
+            op.needs_no_memory(old.as_deref())
         };
         if let Some(why) = self.shortage.clone().filter(|_| !request.ops.iter().all(passes)) {
             return Err(why);

@@ -174,7 +174,6 @@ impl SimDisk {
     }
 
     /// Returns whether a test has given the disk a reason to fail.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_fail(&self) -> bool {
         let state = self.state.lock();
@@ -216,7 +215,6 @@ impl SimDisk {
     }
 
     /// Makes the capacity work like a user's quota, which [`Disk::free_bytes`] leaves out.
-    #[doc(hidden)]
     pub fn hide_capacity(&self) {
         self.state.lock().is_quota = true;
     }

@@ -119,7 +119,7 @@ fn new_directories_and_the_copies_of_lost_files_are_synced() {
 
     fs::rename(disk.path(), root.path().join("moved")).expect("renames");
     disk.restore().expect("there is room");
-    let note = crate::internal::OUTDATED_FILE;
+    let note = crate::disk::OUTDATED_FILE;
     calls.end_with(&format!(
         "sync b, {restored}, write {note}, sync {note}, sync moved, \
          write copy.tmp, sync copy.tmp, rename, sync moved"

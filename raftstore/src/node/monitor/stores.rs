@@ -79,7 +79,6 @@ impl<M: Machine> NodeHandle<M> {
     }
 
     /// Returns the founders that keep the cluster from being created, each with the reason.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaited_founders(&self) -> BTreeMap<StoreId, String> {
         self.0.claim.awaited_founders()

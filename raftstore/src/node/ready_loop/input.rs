@@ -12,13 +12,14 @@ use crate::node::NodeError;
 use crate::region::{Epoch, RegionId, StoreId};
 use crate::snapshot::{Received, SnapshotId};
 use crate::storage::LogRead;
-use crate::store::internal::{Repair, TailOrder};
+use crate::store::repair::Repair;
+use crate::store::tail::TailOrder;
 
 /// Input for the ready loop.
 #[non_exhaustive]
 pub enum Input<M: Machine> {
     Raft(StoreId, Vec<PeerMessage>),
-    /// A command that has passed [`Store::check`](crate::store::Store::check).
+    /// A command that has passed [`Machine::check_proposal`].
     Propose {
         region: RegionId,
         epoch: Epoch,
@@ -40,9 +41,7 @@ pub enum Input<M: Machine> {
         from: StoreId,
         to: StoreId,
     },
-    #[doc(hidden)]
     Repair(Repair),
-    #[doc(hidden)]
     Tails(TailOrder),
     /// In order.
     Applied(Vec<AppliedReport>),
@@ -60,13 +59,10 @@ pub enum Input<M: Machine> {
     /// Shut down in an orderly way.
     Stop,
     /// Shut down without a handover.
-    #[doc(hidden)]
     StopAtOnce,
     /// See [`Host::set_unfit`](crate::forward::Host::set_unfit).
-    #[doc(hidden)]
     Unfit(BTreeSet<StoreId>),
     /// See [`Receiver::gone`](crate::transport::Receiver::gone).
-    #[doc(hidden)]
     Gone(StoreId),
 }
 
@@ -88,7 +84,6 @@ pub enum Taken {
     /// Call [`LoopState::begin_stop`](super::state::LoopState::begin_stop).
     Stop,
     Failed(NodeError),
-    #[doc(hidden)]
     StopAtOnce,
 }
 

@@ -5,7 +5,7 @@ use raft::{Body, ConfChange, ConfChangeKind, LogId, Message, NodeId};
 use super::Group;
 use crate::machine::Machine;
 use crate::region::{MemberStep, OF_REPAIR, StoreId};
-use crate::store::internal::Force;
+use crate::store::repair::Force;
 
 impl<M: Machine> Group<M> {
     /// Raises the commit index with the hint in a made-up pre-vote, which changes nothing else.

@@ -3,7 +3,8 @@
 use crossbeam::channel::{Receiver, bounded};
 
 use super::*;
-use crate::store::internal::{Report, Tail, TailOrder};
+use crate::store::repair::Report;
+use crate::store::tail::{Tail, TailOrder};
 
 /// S1 has applied the removal of S3, but has not synced its commit index.
 fn after_a_removal(ticks: u32) -> Cluster {

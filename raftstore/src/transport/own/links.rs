@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::envelope::Envelope;
-use crate::identity::contact::Contact;
+use crate::identity::Contact;
 use crate::identity::{Claim, Hello, Objection, Phase};
 use crate::region::StoreId;
 use crate::transport::frame::{self, Frame, SERVICE_BYTES_MAX};

@@ -28,10 +28,10 @@ use self::transfers::Transfers;
 use super::{Packet, PacketTransport, Receiver, SendError, SnapshotStream, supervise};
 use crate::codec::message::PeerMessage;
 use crate::identity::Claim;
-use crate::identity::contact::Contact;
-use crate::internal::RateLimit;
+use crate::identity::Contact;
 use crate::mailbox::{Queue, Woken};
 use crate::platform::boot_time;
+use crate::rate_limit::RateLimit;
 use crate::region::StoreId;
 
 /// Moves messages between stores. It may lose, delay, repeat or reorder them.

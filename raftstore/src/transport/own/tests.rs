@@ -11,7 +11,7 @@ use super::links::{Actions, Arrival, Links, SILENCE_TICKS};
 use crate::codec::message::PeerMessage;
 use crate::disk::SimDisk;
 use crate::disk::sim::Crash;
-use crate::identity::contact::Contact;
+use crate::identity::Contact;
 use crate::identity::{Claim, ClusterId, Forgotten};
 use crate::region::{Epoch, Region, RegionId, StoreId};
 use crate::transport::Packet;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustls::Connection;
 
-use crate::internal::RateLimit;
 use crate::platform::boot_time;
+use crate::rate_limit::RateLimit;
 
 /// Roughly what rustls needs for the keys and the smallest input buffer of a connection.
 const IDLE_BYTES: usize = 8 << 10;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use harness::internal::{FaultyStorage, ReadFaults};
+use harness::read_faults::{FaultyStorage, ReadFaults};
 use raft::{Body, ConfChange, Config, Index, MemStorage, Message, RawNode, RoleKind, StepError};
 
 use crate::common::check::Checks;

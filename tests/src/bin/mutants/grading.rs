@@ -5,7 +5,6 @@ use std::path::Path;
 use std::{iter, thread};
 
 use course::promises::{self, Evidence};
-use harness::internal::grade_check;
 use harness::mutants::grader::{PlantedGrader, stage_of};
 use harness::mutants::{Caught, Mutant};
 use parking_lot::Mutex;
@@ -37,7 +36,7 @@ impl Grade {
         });
         let mut rejections = vec![first];
         for check in others.collect::<BTreeSet<_>>() {
-            let Some(rejection) = grade_check(grader, &stage, check, bug)? else {
+            let Some(rejection) = grader.grade_check(&stage, Some(check), bug)? else {
                 println!("{name} passes {check}, which must reject it");
                 return Ok(Grade::default());
             };

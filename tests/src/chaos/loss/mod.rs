@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
-use kv_db::internal::{Fate, Findings, Progress, awaits_merge, locked_shares};
+use kv_db::service::repair::{Appraisal, Fate, Progress};
 use kv_db::{Answer, Cf, Error, KvCallback, Op, OpResult, RegionSnapshot, Request};
 use raft::RoleKind;
 use raftstore::store::RegionStatus;
@@ -485,7 +485,7 @@ impl LossRun<'_> {
         self.run.restart(survivors[0])
     }
 
-    fn judge(&mut self, findings: &Findings) -> Result<(), String> {
+    fn judge(&mut self, findings: &Appraisal) -> Result<(), String> {
         self.calm_from = None;
         let is_whole = is_whole(findings);
         if is_whole {
@@ -587,7 +587,7 @@ impl LossRun<'_> {
         Ok(())
     }
 
-    fn judge_refusals(&mut self, findings: &Findings) -> Result<(), String> {
+    fn judge_refusals(&mut self, findings: &Appraisal) -> Result<(), String> {
         self.count("loss without a lagging survivor", u64::from(self.lags.is_empty()));
         if is_whole(findings) {
             self.count("loss without a refusal", 1);
@@ -634,7 +634,7 @@ fn overlaps_any(region: &Region, ranges: &[Arc<Region>]) -> bool {
     ranges.iter().any(|it| it.contains(&region.start_key) || region.contains(&it.start_key))
 }
 
-fn is_whole(findings: &Findings) -> bool {
+fn is_whole(findings: &Appraisal) -> bool {
     !findings.regions.iter().any(|(_, fate)| fate.is_refusal())
 }
 
@@ -644,7 +644,7 @@ fn undecided(sim: &SimCluster, store: StoreId, home: RegionId) -> BTreeSet<usize
     let shares = machine
         .recovered()
         .into_iter()
-        .flat_map(|it| locked_shares(&machine.reader(), it.region.id, home));
+        .flat_map(|it| machine.reader().locked_shares(it.region.id, home));
     let ops = shares.flat_map(|share| Request::decode(&share.into())).flat_map(|it| it.ops);
     ops.flat_map(|op| if let Op::Append { value, .. } = op { numbers(&value) } else { Vec::new() })
         .collect()
@@ -654,5 +654,5 @@ fn undecided(sim: &SimCluster, store: StoreId, home: RegionId) -> BTreeSet<usize
 fn being_merged(sim: &SimCluster, store: StoreId, home: RegionId) -> Vec<Arc<Region>> {
     let Some(machine) = sim.world().machine(store) else { return Vec::new() };
     let regions = machine.recovered().into_iter().map(|state| Arc::new(state.region));
-    regions.filter(|region| awaits_merge(&machine.reader(), region.id, home)).collect()
+    regions.filter(|region| machine.reader().awaits_merge(region.id, home)).collect()
 }

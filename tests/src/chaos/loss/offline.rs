@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_db::internal::load_backup;
+use kv_db::persist::snapshot::load_backup;
 use kv_db::salvage::choice::Salvaged;
 use kv_db::salvage::sources::{Source, Unusable, collect};
 use kv_db::salvage::warning::{KeyRange, Risk, Warning};
@@ -22,7 +22,7 @@ use raftstore::StoreId;
 use raftstore::disk::sim::Crash;
 use raftstore::disk::{self, SimDisk};
 use raftstore::identity::{Claim, StoreFile};
-use raftstore::store::internal::has_majority;
+use raftstore::store::repair::has_majority;
 use raftstore::wal::{Lsn, segment_id};
 
 use super::LossRun;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kv_db::internal::{Appraisal, Findings, Progress, repair_step};
+use kv_db::service::repair::{Appraisal, Progress};
 use kv_db::{Answer, Error, KvCallback};
 use raftstore::StoreId;
 
@@ -25,12 +25,12 @@ struct Operator {
 
 impl LossRun<'_> {
     /// Looks at the preview, and then repairs.
-    pub(super) fn operate(&mut self) -> Result<Findings, String> {
+    pub(super) fn operate(&mut self) -> Result<Appraisal, String> {
         let mut operator = self.draw_operator();
         self.pass(GRACE)?;
 
-        let Appraisal { findings, prices, .. } = self.repeat(&mut operator)?;
-        self.listed = Some(findings.regions.into_iter().map(|(region, _)| region).collect());
+        let Appraisal { regions, prices, .. } = self.repeat(&mut operator)?;
+        self.listed = Some(regions.into_iter().map(|(region, _)| region).collect());
         self.promised = prices.keys().copied().filter(|id| prices[id].is_lossless).collect();
 
         self.saved = self.saved_from_survivors()?;
@@ -38,7 +38,7 @@ impl LossRun<'_> {
         // The preview asks for the stores that no survivor knows.
         operator.named.extend(&self.run.lost);
         (operator.accepts_loss, operator.faults) = (true, self.rng.u8(..3));
-        let findings = self.repeat(&mut operator)?.findings;
+        let findings = self.repeat(&mut operator)?;
 
         let refused = || findings.regions.iter().filter(|(_, fate)| fate.is_refusal());
         for (number, call) in self.calls.iter().enumerate().filter(|(_, it)| it.is_excused) {
@@ -82,7 +82,7 @@ impl LossRun<'_> {
 
             let is_late =
                 calm_from.is_some_and(|at| at + REPAIR_WITHIN < self.run.cluster.now() + GRACE);
-            match answer.as_ref().map(|it| (&it.findings.progress, it)) {
+            match answer.as_ref().map(|it| (&it.progress, it)) {
                 _ if calm_from != self.calm_from => {}
                 Ok((Progress::Done | Progress::Needless | Progress::Planned, it)) => {
                     return Ok(it.clone());
@@ -102,7 +102,7 @@ impl LossRun<'_> {
         let mut callback = Some(callback);
         self.sim().with_service(operator.through, &mut |service| {
             if let Some(callback) = callback.take() {
-                repair_step(service, operator.named.clone(), operator.accepts_loss, callback);
+                service.repair(operator.named.clone(), operator.accepts_loss, callback);
             }
         });
 

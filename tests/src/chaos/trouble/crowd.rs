@@ -1,8 +1,8 @@
 //! Clients that repeat one request each, some of them greedy. The others must not notice those.
 
 use crossbeam::channel::Receiver;
+use kv_db::Program;
 use kv_db::command::RESPONSE_BYTES_MAX;
-use kv_db::internal::program;
 use kv_db::{Answer, KvCallback, Op, OpResult, Request};
 use raftstore::{Region, RegionId, StoreId};
 
@@ -90,7 +90,7 @@ impl Client {
         sim.with_service(self.through, &mut |service| {
             let (ops, (callback, answer)) = (self.ops.clone(), KvCallback::pair());
             match self.is_script {
-                true => service.run_program(program(ops, Vec::new(), true), callback),
+                true => service.run_program(Program::new(ops, Vec::new(), true), callback),
                 false => service.execute([(Request::new(ops), callback)]),
             }
             self.in_flight = Some((now, answer));

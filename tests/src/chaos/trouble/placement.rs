@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use kv_db::Cf;
 use kv_db::engine::Read as _;
-use kv_db::internal::REGION_BYTES;
+use kv_db::service::REGION_BYTES;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::changes::Changes;

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_db::internal::{LazyAnswer, deferred};
+use kv_db::machine::query::LazyAnswer;
 use kv_db::{Error, KvCallback, Op, Request};
 use parking_lot::Mutex;
 use raftstore::{Region, RegionId, StoreId, Unknown};
@@ -171,7 +171,7 @@ impl Probes {
 
 fn callback(replies: &Replies, id: u64) -> KvCallback {
     let replies = Arc::clone(replies);
-    deferred(move |reply| drop(replies.lock().insert(id, reply)))
+    KvCallback::deferred(move |reply| drop(replies.lock().insert(id, reply)))
 }
 
 fn touches(request: &Request, region: &Region) -> bool {

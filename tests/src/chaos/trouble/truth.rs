@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kv_db::internal::lock_homes;
 use raft::{ConfState, Index, NodeId, RoleKind};
 use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
@@ -78,8 +77,7 @@ impl Truth {
             |id: &RegionId| self.region(*id).is_some_and(|region| !self.is_healthy_region(region));
         let is_blocked = |id: &RegionId| {
             let machine = self.leader(*id).and_then(|store| sim.world().machine(store));
-            is_down(id)
-                || machine.is_some_and(|it| lock_homes(&it.reader(), *id).iter().any(is_down))
+            is_down(id) || machine.is_some_and(|it| it.reader().lock_homes(*id).iter().any(is_down))
         };
         let blocked: Vec<RegionId> =
             self.regions.iter().map(|it| it.id).filter(is_blocked).collect();

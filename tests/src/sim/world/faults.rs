@@ -9,7 +9,7 @@ use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message};
 use raftstore::disk::sim::{Crash, Fate, Fault};
 use raftstore::disk::{SECTOR_BYTES, SimDisk};
-use raftstore::internal::save_if_damaged;
+use raftstore::node::save_if_damaged;
 use raftstore::wal::{Inspection, RECORD_HEADER_BYTES, Records, SegmentHeader, segment_id};
 use raftstore::{Machine, StoreId};
 
@@ -274,7 +274,7 @@ impl<S: Subject> SimWorld<S> {
         self.net.clog(from, to, until);
     }
 
-    pub(crate) fn slow_link(&mut self, from: StoreId, to: StoreId, delay: Time) {
+    pub fn slow_link(&mut self, from: StoreId, to: StoreId, delay: Time) {
         self.net.delay(from, to, delay);
     }
 

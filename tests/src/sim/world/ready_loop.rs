@@ -11,17 +11,17 @@
 //! every write by its `Work`. This file only determines how long each step takes, and shows the results to the oracles.
 //!
 //! It has no locks, so two races of the threads can't happen here: input never arrives between the
-//! last round and the work, and a tick never keeps the apply thread busy. `turns.rs` and `apply.rs`
-//! in `raftstore/src/node` have tests for those.
+//! last round and the work, and a tick never keeps the apply thread busy. `ready_loop/stand_in.rs` and
+//! `apply.rs` in `raftstore/src/node` have tests for those.
 
 use std::mem;
 
 use raftstore::applier::join_batches;
 use raftstore::disk::sim::Crash;
-use raftstore::internal::{Urgency, Work};
 use raftstore::machine::Machine;
-use raftstore::node::ready_loop::input::{Input, Taken};
+use raftstore::node::ready_loop::input::{Input, Taken, Urgency};
 use raftstore::node::ready_loop::state::{FULL_DISK_PAUSE_MICROS, LONG_WORK_MICROS};
+use raftstore::node::ready_loop::write::Work;
 use raftstore::snapshot::{HashState, incoming};
 use raftstore::store::Batch;
 use raftstore::wal::WalError;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftstore::command::{CommandKind, encode};
 use raftstore::forward::{Host, Proposal, TickedService};
+use raftstore::identity::Contact;
 use raftstore::node::ready_loop::input::Input;
-use raftstore::store::internal::Contact;
 use raftstore::transport::Packet;
 use raftstore::{Callback, Machine, Refusal, StoreId};
 

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use harness::processes::{LONG, wait_for};
-use kv_db::internal::resp::put_command;
+use kv_db::redis::resp::put_command;
 
 pub(super) type Words = Vec<Vec<u8>>;
 

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam::channel::unbounded;
-use kv_db::internal::{LocalStore, spread_key};
+use kv_db::node::cluster::LocalStore;
+use kv_db::node::spread::spread_key;
 use kv_db::{Answer, KvCallback, Op, Request};
 
 use crate::measure::cells::{Latencies, noise};

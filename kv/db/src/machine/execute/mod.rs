@@ -13,7 +13,6 @@ use bytes::Bytes;
 use raftstore::{Epoch, Refusal, Region, RegionId};
 
 pub(crate) use self::read::{ReadBudget, count_expired, finds_expired, query};
-pub use self::write::returns_old;
 pub(crate) use self::write::{change_stores, locked_writes, run, written_key};
 use crate::command::answer::{Answer, Error};
 use crate::command::{Op, SHARED_BYTES_MIN};

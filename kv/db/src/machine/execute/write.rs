@@ -180,21 +180,9 @@ fn compare_and_set(
     OpResult::Swapped { swapped: true, current: None }
 }
 
-/// Matches writes that return the old value. These have no effect if the value doesn't fit
-/// into the response.
-pub fn returns_old<B>(op: &Op<B>) -> bool {
-    matches!(
-        op,
-        Op::Put { return_old: true, .. }
-            | Op::PutExpiring { return_old: true, .. }
-            | Op::Delete { return_old: true, .. }
-            | Op::CompareAndSet { .. }
-    )
-}
-
 /// Returns the size of the old value, for operations that return it.
 fn old_bytes(op: &Op<&[u8]>, from: &WriteBatch<'_>) -> usize {
-    let key = op.key().filter(|_| returns_old(op));
+    let key = op.key().filter(|_| op.returns_old());
     key.and_then(|key| from.data().value(op.cf(), key)).map_or(0, |value| value.len())
 }
 

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use raftstore::StoreChange;
 
 use crate::command::{Cf, Condition, Expiry, Op, Request};
-use crate::machine::admission::{needs_no_memory, never_adds};
 
 /// Lists the traits of an operation whose key has the value "old".
 fn traits(op: &Op) -> String {
@@ -14,8 +13,8 @@ fn traits(op: &Op) -> String {
         ("read", op.is_read_only()),
         ("range", op.is_range()),
         ("key", op.key().is_some_and(|key| key == "k")),
-        ("disk", !never_adds(&op.borrowed())),
-        ("memory", !needs_no_memory(&op.borrowed(), Some(b"old"))),
+        ("disk", !op.never_adds()),
+        ("memory", !op.needs_no_memory(Some(b"old"))),
     ];
     let names: Vec<_> = traits.iter().filter(|(_, has)| *has).map(|(name, _)| *name).collect();
     format!("{:?} {}", op.cf(), names.join(" ")).trim_end().to_owned()

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use raft::LogId;
-use raftstore::store::internal::has_majority;
+use raftstore::store::repair::has_majority;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::gaps::Gaps;

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use raftstore::store::internal::{Contact, has_majority};
+use raftstore::identity::Contact;
+use raftstore::store::repair::has_majority;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::Context;

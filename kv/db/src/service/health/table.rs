@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::Term;
-use raftstore::store::internal::has_majority;
+use raftstore::store::repair::has_majority;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::beat::{Beat, Lead, StoreReport};

@@ -42,7 +42,8 @@ pub struct RegionInfo {
 }
 
 impl RegionInfo {
-    pub(crate) fn new(region: Region, wanted: Vec<StoreId>) -> RegionInfo {
+    #[must_use]
+    pub fn new(region: Region, wanted: Vec<StoreId>) -> RegionInfo {
         RegionInfo {
             region,
             wanted,

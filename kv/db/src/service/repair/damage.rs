@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft::LogId;
-use raftstore::store::internal::{
-    Force, Report, Tail, choose, has_majority, is_lost, newest_log, next_commit,
-};
+use raftstore::store::repair::{Force, Report, choose, has_majority, is_lost};
+use raftstore::store::tail::{Tail, newest_log, next_commit};
 use raftstore::{Peer, Region, RegionId, StoreId};
 
 use super::messages::Replica;

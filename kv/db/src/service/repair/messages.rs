@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use raft::LogId;
 use raftstore::codec::{CodecError, Reader, put_log_id, put_number, put_string};
-use raftstore::store::internal::{Repair, Report, Tail};
+use raftstore::store::repair::{Repair, Report};
+use raftstore::store::tail::Tail;
 use raftstore::{RegionId, StoreId};
 
 use crate::command::body::Body;

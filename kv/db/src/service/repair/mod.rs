@@ -26,7 +26,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::ConfState;
 use raftstore::forward::Call;
-use raftstore::store::internal::{Repair, Report, placeholder};
+use raftstore::store::repair::{Repair, Report, placeholder};
 use raftstore::{Region, RegionId, StoreId};
 
 use self::damage::Damage;
@@ -46,20 +46,14 @@ use crate::service::context::courier::{gather, invalid};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Appraisal {
-    pub findings: Findings,
+    /// The regions that are still affected.
+    pub regions: Vec<(Region, Fate)>,
+    pub progress: Progress,
     /// Like the prices, only in a preview.
     pub survivors: BTreeSet<StoreId>,
     pub prices: BTreeMap<RegionId, Price>,
     /// The regions that keep the repair from being done.
     pub awaited: BTreeSet<RegionId>,
-}
-
-/// What is left to repair.
-#[derive(Clone, Debug)]
-pub struct Findings {
-    /// The regions that are still affected.
-    pub regions: Vec<(Region, Fate)>,
-    pub progress: Progress,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -242,11 +236,11 @@ impl Repairs {
         };
 
         let regions = fates.into_iter().filter_map(|(region, fate)| Some((region, fate?)));
-        let mut appraisal = Appraisal::of(Findings { regions: regions.collect(), progress });
+        let mut appraisal = Appraisal::of(regions.collect(), progress);
         appraisal.awaited = awaited;
-        if appraisal.findings.progress == Progress::Planned {
+        if appraisal.progress == Progress::Planned {
             appraisal.survivors = survivors;
-            for (region, fate) in &appraisal.findings.regions {
+            for (region, fate) in &appraisal.regions {
                 let Fate::Continues(store) = fate else { continue };
                 let mut price =
                     Price { lag: self.lag(region.id, *store), ..damage.price(region.id) };
@@ -408,14 +402,14 @@ impl Watch {
 impl Round {
     fn block(self, veto: &Veto) {
         let progress = Progress::Blocked(veto.to_string());
-        self.callback.answer(Ok(Appraisal::of(Findings { regions: Vec::new(), progress })));
+        self.callback.answer(Ok(Appraisal::of(Vec::new(), progress)));
     }
 }
 
 impl Appraisal {
-    fn of(findings: Findings) -> Appraisal {
+    fn of(regions: Vec<(Region, Fate)>, progress: Progress) -> Appraisal {
         let (survivors, prices, awaited) = Default::default();
-        Appraisal { findings, survivors, prices, awaited }
+        Appraisal { regions, progress, survivors, prices, awaited }
     }
 }
 

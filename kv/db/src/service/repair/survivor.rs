@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft::{LogId, NodeId};
-use raftstore::store::internal::{Contact, Report, Tail, TailOrder};
+use raftstore::identity::Contact;
+use raftstore::store::repair::Report;
+use raftstore::store::tail::{Tail, TailOrder};
 use raftstore::{Refusal, RegionId, StoreId};
 
 use super::messages::{Inventory, Question, Replica};

@@ -11,7 +11,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftstore::store::internal::{Contact, Report, choose};
+use raftstore::identity::Contact;
+use raftstore::store::repair::{Report, choose};
 use raftstore::{Region, RegionId, StoreId};
 
 use super::messages::Inventory;

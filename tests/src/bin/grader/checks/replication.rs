@@ -1,6 +1,6 @@
 //! The checks of the replication stage.
 
-use harness::internal::ReadFaults;
+use harness::read_faults::ReadFaults;
 use raft::{Body, Entry, Flow, Index, Message, Progress, StorageError};
 
 use super::named;

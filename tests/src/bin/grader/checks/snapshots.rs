@@ -1,6 +1,6 @@
 //! The checks of the snapshot stage.
 
-use harness::internal::ReadFaults;
+use harness::read_faults::ReadFaults;
 use raft::ConfChangeKind::{AddLearnerNode, AddNode};
 use raft::{ConfChange, ConfState, Flow, Message, Storage, StorageError};
 

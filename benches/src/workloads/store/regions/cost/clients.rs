@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
-use kv_db::internal::resp::{NoReply, Reply, parse_reply, put_command};
-use kv_db::internal::spread_key;
+use kv_db::node::spread::spread_key;
+use kv_db::redis::resp::{NoReply, Reply, parse_reply, put_command};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft::{ConfState, NodeId};
 use raftstore::StoreId;
-use raftstore::store::internal::{Report, has_majority};
+use raftstore::store::repair::{Report, has_majority};
 
 use super::censuses::Event::{Absorb, Move, Toggle};
 use super::censuses::{Event, History, State, Survivor};

@@ -17,6 +17,10 @@ pub struct ConnectArgs {
     pub tls: Option<PathBuf>,
 }
 
+pub(crate) const WAL_HELP: &str = "How the Raft log is written: mapped (through a memory mapping), direct \
+    (bypassing the page cache) or written (with ordinary writes). The file format is the same, so you can \
+    switch at any restart [default: mapped]";
+
 /// Protects against the wrong file, such as a device that never ends.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;
 

@@ -55,6 +55,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::{ValueEnum, value_parser};
+use kv_db::node::cluster::ClusterError;
+use kv_db::node::spread::{REGIONS_MAX, spread_key};
 use log::LevelFilter;
 use raftstore::disk::WriteRoute;
 
@@ -73,11 +75,6 @@ use crate::text;
 
 pub use client::Wrong;
 pub use cluster::{LocalCluster, Sync};
-#[doc(inline)]
-pub use kv_db::node::cluster::ClusterError;
-pub(crate) use kv_db::node::spread::REGIONS_MAX;
-pub use kv_db::node::spread::spread_key;
-pub use kv_db::node::unsynced::open_unsynced;
 
 /// There are no results, or they can't be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +134,7 @@ pub(super) const PAYLOAD_MIN: usize = 16;
 const CLIENTS_MAX: u16 = 8192;
 const BATCH_MAX: u16 = 4096;
 /// The clients need about 50 bytes for each key.
-pub(crate) const KEYS_MAX: u32 = 50_000_000;
+const KEYS_MAX: u32 = 50_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
@@ -213,6 +210,19 @@ pub struct BenchOptions {
     /// Log level: off, error, warn, info, debug or trace
     #[arg(long, value_name = "LEVEL", default_value = "warn", value_parser = text::log_level)]
     pub log: LevelFilter,
+    #[arg(long, value_name = "ROUTE", conflicts_with = "addr", help = crate::options::WAL_HELP)]
+    pub wal: Option<WriteRoute>,
+    /// Split the cluster into this many regions first, and spread the keys evenly over them. With this
+    /// option, even --regions 1, the `commit` workload also measures the time to find each key's region
+    #[arg(long, value_name = "N", conflicts_with = "addr",
+        value_parser = value_parser!(u16).range(1..=i64::from(REGIONS_MAX)))]
+    pub regions: Option<u16>,
+    /// Write this many keys first, and send each request to a random one. More keys make larger
+    /// checkpoints [default: at least 64 for each client]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(KEYS_MAX)))]
+    pub keys: Option<u32>,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
 }
 
 impl BenchOptions {
@@ -224,14 +234,17 @@ impl BenchOptions {
         if self.duration.is_zero() {
             return Err("--duration must be longer than 0".into());
         }
-        Ok(())
-    }
+        if self.sync == Sync::Never && self.wal.is_some_and(|route| route != WriteRoute::Written) {
+            return Err("--sync never only works with --wal written".into());
+        }
+        if self.addr.is_empty() && self.connect != ConnectArgs::default() {
+            return Err("--password-file and --tls only work with --address".into());
+        }
 
-    /// Checks that each request in flight can have a key of its own.
-    pub(crate) fn check_keys(&self, keys: u32) -> Result<(), String> {
+        // Each request in flight needs a key of its own.
         let clients = self.clients.iter().copied().max().unwrap_or(0);
         match u32::from(clients) * u32::from(self.batch) {
-            least if keys < least => Err(format!(
+            least if self.keys.is_some_and(|keys| keys < least) => Err(format!(
                 "--keys must be at least {least}, since that many requests are in flight"
             )),
             _ => Ok(()),
@@ -265,27 +278,18 @@ fn payload(text: &str) -> Result<u32, String> {
 /// Runs the benchmark and prints the results. If writes were lost, the results are complete, but
 /// this still returns an error.
 pub fn run(options: &BenchOptions) -> Result<(), BenchError> {
-    run_with(options, &BenchExtras::default())
+    run_until(options, &Arc::default())
 }
 
-/// What the program adds to [`BenchOptions`], which can't get new fields.
-#[derive(Debug, Default)]
-pub(crate) struct BenchExtras {
-    /// For synced logs in this process.
-    pub(crate) route: WriteRoute,
-    pub(crate) regions: Option<u16>,
-    pub(crate) keys: Option<u32>,
-    /// The password and the authority for stores elsewhere.
-    pub(crate) connect: ConnectArgs,
-    /// Ends the run early once it is set.
-    pub(crate) interrupt: Arc<AtomicBool>,
-}
-
-pub(crate) fn run_with(options: &BenchOptions, extras: &BenchExtras) -> Result<(), BenchError> {
+/// Ends the run early once `interrupt` is set.
+pub(crate) fn run_until(
+    options: &BenchOptions,
+    interrupt: &Arc<AtomicBool>,
+) -> Result<(), BenchError> {
     options.json.iter().chain(&options.html).try_for_each(|path| check_writable(path))?;
     let report = match &options.addr[..] {
-        [] => in_process(options, extras)?,
-        addresses => elsewhere(options, addresses, extras)?,
+        [] => in_process(options, interrupt)?,
+        addresses => elsewhere(options, addresses, interrupt)?,
     };
     write(options.json.as_deref(), || format!("{:#}\n", report.json()))?;
     write(options.html.as_deref(), || report.html())?;
@@ -293,7 +297,7 @@ pub(crate) fn run_with(options: &BenchOptions, extras: &BenchExtras) -> Result<(
     // The results are already in the files, so it doesn't matter if stdout is closed.
     let _ = out.write_all(report.table().as_bytes()).and_then(|()| out.flush());
     match report.verdict.wrong.len() {
-        0 if extras.interrupt.load(Ordering::Relaxed) => Err(BenchError::Interrupted),
+        0 if interrupt.load(Ordering::Relaxed) => Err(BenchError::Interrupted),
         0 if report.points.iter().any(|it| it.measured.has_missed_rate) => {
             Err(BenchError::RateMissed)
         }
@@ -320,8 +324,11 @@ fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), Bench
     fs::write(path, text()).map_err(failed)
 }
 
-fn in_process(options: &BenchOptions, extras: &BenchExtras) -> Result<BenchReport, BenchError> {
-    let BenchExtras { route, regions, keys, .. } = *extras;
+fn in_process(
+    options: &BenchOptions,
+    interrupt: &Arc<AtomicBool>,
+) -> Result<BenchReport, BenchError> {
+    let (route, regions) = (options.wal.unwrap_or_default(), options.regions);
     let _data = Data::create(&options.data)?;
     let environment = Environment::read(&options.data);
     let floor = floor(&options.data)?;
@@ -341,7 +348,7 @@ fn in_process(options: &BenchOptions, extras: &BenchExtras) -> Result<BenchRepor
         }
     };
     let measured = (cluster.split(regions.unwrap_or(1)).map_err(BenchError::from))
-        .and_then(|()| measure(options, extras, &address, credentials, &mut connect));
+        .and_then(|()| measure(options, interrupt, &address, credentials, &mut connect));
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
@@ -352,7 +359,7 @@ fn in_process(options: &BenchOptions, extras: &BenchExtras) -> Result<BenchRepor
     };
     let subject = format!("{route} log, {regions}{}", options.subject());
     let options = options.clone();
-    Ok(BenchReport { options, keys, environment, subject, floor: Some(floor), points, verdict })
+    Ok(BenchReport { options, environment, subject, floor: Some(floor), points, verdict })
 }
 
 fn floor(path: &Path) -> Result<Floor, BenchError> {
@@ -362,9 +369,9 @@ fn floor(path: &Path) -> Result<Floor, BenchError> {
 fn elsewhere(
     options: &BenchOptions,
     names: &[String],
-    extras: &BenchExtras,
+    interrupt: &Arc<AtomicBool>,
 ) -> Result<BenchReport, BenchError> {
-    let credentials = &Credentials::read(&extras.connect)
+    let credentials = &Credentials::read(&options.connect)
         .map_err(|error| BenchError::System(io::Error::other(error)))?;
     let addresses: Vec<SocketAddr> =
         names.iter().map(|name| resolve(name, credentials)).collect::<Result<_, _>>()?;
@@ -377,17 +384,9 @@ fn elsewhere(
     let mut connect = |clients| -> Result<Box<dyn Port>, BenchError> {
         Ok(Box::new(Wire::connect(&addresses, credentials, clients)?))
     };
-    let (points, verdict) = measure(options, extras, &addresses, credentials, &mut connect)?;
+    let (points, verdict) = measure(options, interrupt, &addresses, credentials, &mut connect)?;
     let (subject, options) = (format!("{}, {synced}", options.subject()), options.clone());
-    Ok(BenchReport {
-        options,
-        keys: extras.keys,
-        environment,
-        subject,
-        floor: None,
-        points,
-        verdict,
-    })
+    Ok(BenchReport { options, environment, subject, floor: None, points, verdict })
 }
 
 /// Returns the address of a name that answers. All clients then use that one.
@@ -406,7 +405,7 @@ type Connect<'a, 'p> = &'a mut dyn FnMut(usize) -> Result<Box<dyn Port + 'p>, Be
 /// Measures each combination of clients and value sizes, and verifies the data that was written.
 fn measure(
     options: &BenchOptions,
-    extras: &BenchExtras,
+    interrupt: &Arc<AtomicBool>,
     addresses: &[SocketAddr],
     credentials: &Credentials,
     connect: Connect<'_, '_>,
@@ -417,12 +416,13 @@ fn measure(
     let sizes = options.payload.iter();
     for (&payload, &count) in sizes.flat_map(|size| options.clients.iter().map(move |n| (size, n)))
     {
-        if extras.interrupt.load(Ordering::Relaxed) {
+        if interrupt.load(Ordering::Relaxed) {
             break;
         }
         let count = usize::from(count);
-        let mut clients = new_clients(options, extras, count, payload);
-        let measured = match drive(options, extras, &mut *connect(count)?, &mut clients, payload) {
+        let mut clients = new_clients(options, count, payload);
+        let measured = match drive(options, interrupt, &mut *connect(count)?, &mut clients, payload)
+        {
             Ok(measured) => measured,
             // The keys are evidence.
             Err(error @ BenchError::Lost(_)) => return Err(error),
@@ -446,20 +446,15 @@ fn measure(
     Ok((points, verdict))
 }
 
-fn new_clients(
-    options: &BenchOptions,
-    extras: &BenchExtras,
-    count: usize,
-    payload: u32,
-) -> Vec<BenchClient> {
+fn new_clients(options: &BenchOptions, count: usize, payload: u32) -> Vec<BenchClient> {
     // Part of all keys, to tell them apart from those of previous runs.
     let run = fastrand::u64(..);
     let client = |number| {
         let mut client = BenchClient::new(run, number, options.batch.into(), payload as usize);
-        if extras.regions.is_some() {
+        if options.regions.is_some() {
             client.spread();
         }
-        if let Some(keys) = extras.keys {
+        if let Some(keys) = options.keys {
             client.use_keys((keys as usize + number) / count);
         }
         client
@@ -470,7 +465,7 @@ fn new_clients(
 /// Fills the keys if that is needed, and runs the load. Returns `None` after an early interrupt.
 fn drive(
     options: &BenchOptions,
-    extras: &BenchExtras,
+    interrupt: &Arc<AtomicBool>,
     port: &mut dyn Port,
     clients: &mut [BenchClient],
     payload: u32,
@@ -484,12 +479,12 @@ fn drive(
         rate: options.rate.map(f64::from),
         warm_up: options.warm_up,
         duration: options.duration,
-        interrupt: &extras.interrupt,
+        interrupt: interrupt,
     };
     let name = format!("{} clients, {payload} B", clients.len());
     let mut progress = ProgressLine::new(&name, options.duration);
 
-    if extras.keys.is_some() || matches!(options.workload, Workload::Get | Workload::Mixed) {
+    if options.keys.is_some() || matches!(options.workload, Workload::Get | Workload::Mixed) {
         let batch = load.batch.max(FILL_BYTES / (payload as usize + 256) / clients.len());
         driver::fill(port, clients, Load { batch, ..load })?;
     }

@@ -12,8 +12,6 @@ use super::wire::StoreCheck;
 
 pub(super) struct BenchReport {
     pub(super) options: BenchOptions,
-    /// The option `--keys`.
-    pub(super) keys: Option<u32>,
     pub(super) environment: Environment,
     /// See [`BenchOptions::subject`].
     pub(super) subject: String,
@@ -49,7 +47,7 @@ impl BenchReport {
         };
         let name = workload.name();
         let subject = &self.subject;
-        let keys = self.keys.map(|keys| format!("{keys} keys, ")).unwrap_or_default();
+        let keys = self.options.keys.map(|keys| format!("{keys} keys, ")).unwrap_or_default();
         format!("{name}: {subject}; {keys}{batch} in flight per client, {pace}")
     }
 
@@ -140,7 +138,7 @@ impl BenchReport {
             "subject": self.subject,
             "sync": self.sync(),
             "batch": batch,
-            "keys": self.keys,
+            "keys": self.options.keys,
             "rate_per_s": rate,
             "duration_s": duration.as_secs_f64(),
             "warm_up_s": warm_up.as_secs_f64(),

@@ -42,7 +42,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let known = records.min_by_key(|record| record.as_ref().is_ok_and(has_left)).transpose()?;
 
     let mut note = SavedSettings::parse(known.as_ref().map_or("", |record| &record.note));
-    let Invocation { command, wal, .. } = note.resume(invocation)?;
+    let command = note.resume(invocation)?.command;
     let CliCommand::Cluster(args) = &command else { unreachable!("`resume` keeps the command") };
     let serve = &args.serve;
 
@@ -94,10 +94,10 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         }
         let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
         options.server = server.clone();
-        options.open_disk = directory_opener(wal.unwrap_or_default());
+        options.open_disk = directory_opener(serve.wal.unwrap_or_default());
         options.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
-        let transport = doors.transport(store, network.transport(store), serve.no_tls)?;
+        let transport = doors.transport(store, network.transport(store), serve.access.no_tls)?;
         starts.push((store, move || RunningStore::start(options, transport, listener)));
     }
     if let Some(error) = given_up.filter(|_| starts.is_empty()) {

@@ -27,6 +27,18 @@ pub struct CtlArgs {
     /// For `remove`: only record the change. Keep the store until `ctl stores` no longer lists it
     #[arg(long, conflicts_with = "wait")]
     pub no_wait: bool,
+    /// For `repair`: carry it out, although the latest writes may be lost
+    #[arg(long)]
+    pub accept_loss: bool,
+}
+
+impl CtlArgs {
+    pub(super) fn check(&self) -> Result<(), String> {
+        match self.accept_loss && !repair::is_named(self) {
+            true => Err("--accept-loss only works with `repair`".to_owned()),
+            false => Ok(()),
+        }
+    }
 }
 
 fn after_help() -> String {
@@ -61,8 +73,9 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         say(&after_help());
         return Ok(());
     }
-    let words: Vec<&str> =
-        ["CTL"].into_iter().chain(args.words.iter().map(String::as_str)).collect();
+    let mut words = vec!["CTL"];
+    words.extend(args.words.iter().map(String::as_str));
+    words.extend(args.accept_loss.then_some("--accept-loss"));
     if words[1].eq_ignore_ascii_case("transfer") {
         return transfer(args, &words);
     }

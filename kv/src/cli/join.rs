@@ -27,7 +27,7 @@ use raftstore::disk::{self, DirDisk, Disk, WriteRoute};
 use raftstore::identity::{IdentityError, Phase, StoreFile};
 use raftstore::transport::account::is_loopback;
 
-use super::args::{ServeArgs, ServerArgs};
+use super::args::{AccessArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
 use super::contact::ClusterContact;
 use super::directory::{JOIN_FILE, START_FILE, check_new, clear};
@@ -75,7 +75,7 @@ pub(super) fn join(
     if args.data.join(JOIN_FILE).exists() {
         clear(&args.data)?;
     }
-    let ServeArgs { password_file, tls, .. } = args.serve.clone();
+    let AccessArgs { password_file, tls, .. } = args.serve.access.clone();
     let mut contact = ClusterContact {
         name: cluster,
         credentials: Credentials::read(&ConnectArgs { password_file, tls })

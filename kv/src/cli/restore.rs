@@ -41,17 +41,16 @@ use raftstore::machine::Halt;
 use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
-use super::args::Invocation;
 use super::backup::BackupError;
 use super::directory::{DirectoryError, check_new};
+use super::init::FounderArgs;
 use super::output::{remark, say};
-use super::peers::Peers;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
 use super::saved::SavedSettings;
 use super::wal;
 use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
-use crate::options::{self, comes_with_volume};
+use crate::options::comes_with_volume;
 use crate::store::{KvStartError, take_over};
 
 /// A directory that was recovered before may have its former `store` file under this name, which looks
@@ -65,18 +64,8 @@ pub struct RestoreArgs {
     /// Backup file, as created by `raftkv backup`, or - for standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Data directory of the new store, which must be empty or not exist
-    #[arg(value_name = "DIR")]
-    pub data: PathBuf,
-    /// Id of the new store
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub id: u64,
-    /// All stores of the new cluster: 1=HOST:PORT,2=HOST:PORT,...
-    #[arg(long, value_name = "LIST")]
-    pub peers: Peers,
-    /// Address for clients [default: specified when the store is first started]
-    #[arg(long, value_name = "HOST:PORT", value_parser = options::address)]
-    pub listen: Option<String>,
+    #[command(flatten)]
+    pub store: FounderArgs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -84,9 +73,19 @@ pub struct RecoverArgs {
     /// Data directory of the store, which must not be running
     #[arg(value_name = "DIR")]
     pub data: PathBuf,
+    /// With --backup: the directories of all other stores that are left
+    #[arg(value_name = "OTHER_DIR", requires = "backup")]
+    pub others: Vec<PathBuf>,
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    /// Write the data to this backup file, and leave the directories as they are. A cluster with
+    /// several regions needs this
+    #[arg(long, value_name = "FILE")]
+    pub backup: Option<PathBuf>,
+    /// Write the backup even if it may lack some data
+    #[arg(long, requires = "backup")]
+    pub accept_loss: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -222,8 +221,8 @@ impl<'a> Stopped<'a> {
 }
 
 /// Creates one of the stores from a backup.
-pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(), RestoreError> {
-    let RestoreArgs { file, data, id, peers, listen } = args;
+pub(super) fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    let RestoreArgs { file, store: store @ FounderArgs { data, id, peers, .. } } = args;
     check_new(data)?;
     let state = load(file, data)?;
     if state.has_ledger() {
@@ -232,11 +231,9 @@ pub(super) fn restore(args: &RestoreArgs, invocation: &Invocation) -> Result<(),
     let state = state.with_founders(&peers.stores());
     let cluster = ClusterId((state.state_hash() ^ state.applied().index) | GENERATED_ID_MIN);
 
-    let mut note = SavedSettings::default();
-    note.apply(&invocation.changes);
+    let mut note = store.settings();
     note.set(REPAIRED, true);
-    listen.iter().for_each(|address| note.set("listen", address));
-    invocation.cluster_id.iter().for_each(|id| note.set("cluster-id", id));
+    store.cluster_id.iter().for_each(|id| note.set("cluster-id", id));
 
     let is_new = !data.exists();
     let dir = Stopped::open(data)?;

@@ -4,22 +4,17 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::args::{CliCommand, Invocation, program};
 use super::error::RunError;
 use super::output::Console;
-use crate::bench::{self, BenchError, BenchExtras, BenchOptions};
+use crate::bench::{self, BenchError, BenchOptions};
 use crate::text::one_line;
 
 /// Runs the program with this command line, which starts with the program's name.
 #[must_use]
 pub fn main(line: impl IntoIterator<Item: Into<OsString>>) -> ExitCode {
-    let line: Vec<OsString> = line.into_iter().map(Into::into).collect();
-    if let Some(dir) = super::generate::parse(program(), &line) {
-        return super::generate::run(&dir, program());
-    }
-
     match Invocation::parse(line) {
         Ok(invocation) => carry_out(invocation),
         Err(error) => error.exit(),
@@ -52,18 +47,20 @@ fn carry_out(invocation: Invocation) -> ExitCode {
     let outcome = match invocation.command.clone() {
         CliCommand::Cluster(args) => super::cluster::run(&args.data, invocation),
         CliCommand::Server(args) => super::server::run(&args.data, invocation),
-        CliCommand::Init(args) => super::init::run(&args, &invocation),
+        CliCommand::Init(args) => super::init::run(&args.store),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),
         CliCommand::Cert(args) => super::cert::run(&args).map_err(RunError::Cert),
-        CliCommand::Bench(options) => run_bench(&options, &invocation).map_err(RunError::Bench),
+        CliCommand::Bench(options) => run_bench(&options).map_err(RunError::Bench),
         CliCommand::Backup(backup) => super::backup::run(&backup).map_err(RunError::Backup),
-        CliCommand::Restore(args) => {
-            super::restore::restore(&args, &invocation).map_err(RunError::Restore)
-        }
-        CliCommand::Recover(args) => match &invocation.salvage {
-            Some(salvage) => super::salvage::run(&args, salvage).map_err(RunError::Restore),
+        CliCommand::Restore(args) => super::restore::restore(&args).map_err(RunError::Restore),
+        CliCommand::Recover(args) => match &args.backup {
+            Some(file) => super::salvage::run(&args, file).map_err(RunError::Restore),
             None => super::restore::recover(&args).map_err(RunError::Restore),
         },
+        CliCommand::Generate(args) => {
+            errors.finish();
+            return super::generate::run(&args.dir, program());
+        }
         CliCommand::Wal(args) => {
             errors.finish();
             return super::wal::run(&args);
@@ -84,17 +81,10 @@ fn carry_out(invocation: Invocation) -> ExitCode {
 }
 
 /// Runs the benchmark, which cleans up after Ctrl-C.
-fn run_bench(options: &BenchOptions, invocation: &Invocation) -> Result<(), BenchError> {
-    let extras = BenchExtras {
-        route: invocation.wal.unwrap_or_default(),
-        regions: invocation.regions,
-        keys: invocation.keys,
-        connect: invocation.connect.clone(),
-        interrupt: Arc::default(),
-    };
-
-    let interrupt = Arc::clone(&extras.interrupt);
-    let stop = move || interrupt.store(true, Ordering::Relaxed);
+fn run_bench(options: &BenchOptions) -> Result<(), BenchError> {
+    let interrupt = Arc::new(AtomicBool::new(false));
+    let signalled = Arc::clone(&interrupt);
+    let stop = move || signalled.store(true, Ordering::Relaxed);
     super::system::on_stop(stop).map_err(BenchError::System)?;
-    bench::run_with(options, &extras)
+    bench::run_until(options, &interrupt)
 }

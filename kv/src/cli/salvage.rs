@@ -8,7 +8,6 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::{Arg, ArgAction, ArgMatches, value_parser};
 use kv_db::salvage::choice::Salvaged;
 use kv_db::salvage::replay::ReplayError;
 use kv_db::salvage::sources::{self, Source, Unusable};
@@ -22,56 +21,23 @@ use super::output::say;
 use super::restore::{RecoverArgs, RestoreError};
 use crate::store::KvStartError;
 
-/// The options of `recover` that only go with `--backup`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SalvageArgs {
-    /// All directories but the first.
-    others: Vec<PathBuf>,
-    file: PathBuf,
-    accept_loss: bool,
-}
-
-impl SalvageArgs {
-    pub(super) fn declare() -> [Arg; 3] {
-        let path = |id, name| Arg::new(id).value_name(name).value_parser(value_parser!(PathBuf));
-        let others = path("others", "OTHER_DIR").action(ArgAction::Append).requires("backup");
-        let file = path("backup", "FILE").long("backup");
-        let accept = Arg::new("accept_loss").long("accept-loss").action(ArgAction::SetTrue);
-        [
-            others.help("With --backup: the directories of all other stores that are left"),
-            file.help(
-                "Write the data to this backup file, and leave the directories as they are. A \
-                 cluster with several regions needs this",
-            ),
-            accept.requires("backup").help("Write the backup even if it may lack some data"),
-        ]
-    }
-
-    pub(super) fn of(matches: &ArgMatches) -> Option<SalvageArgs> {
-        let file = matches.try_get_one::<PathBuf>("backup").ok()??.clone();
-        let others = matches.get_many("others").into_iter().flatten().cloned().collect();
-        Some(SalvageArgs { others, file, accept_loss: matches.get_flag("accept_loss") })
-    }
-}
-
-pub(super) fn run(first: &RecoverArgs, args: &SalvageArgs) -> Result<(), RestoreError> {
-    let SalvageArgs { others, file: path, accept_loss } = args;
+pub(super) fn run(args: &RecoverArgs, path: &Path) -> Result<(), RestoreError> {
     if path == "-" {
         return Err(RestoreError::NeedsFile);
     }
 
     let summary = backup::create(path, |file| {
-        let salvaged = collect(&first.data, others)?;
+        let salvaged = collect(&args.data, &args.others)?;
         salvaged.warnings.iter().for_each(|warning| say(&format!("{warning}\n")));
         if !salvaged.warnings.is_empty() {
             say("A transaction across regions may have taken effect in only some of them.\n");
         }
-        if salvaged.needs_consent() && !accept_loss {
+        if salvaged.needs_consent() && !args.accept_loss {
             return Err(RestoreError::Doubtful);
         }
 
         write(&salvaged, file)
-            .map_err(|source| BackupError::File { path: path.clone(), source })?;
+            .map_err(|source| BackupError::File { path: path.to_owned(), source })?;
         Ok::<_, RestoreError>(backup::verify(file, path)?)
     })?;
     say(&format!(

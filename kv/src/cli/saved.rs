@@ -11,7 +11,7 @@ use std::fmt;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::args::{CliCommand, ClusterArgs, Invocation, ServeArgs, ServerArgs, program};
+use super::args::{AccessArgs, CliCommand, ClusterArgs, Invocation, ServerArgs, program};
 use super::error::RunError;
 use super::variables::flag;
 use crate::text::one_line;
@@ -44,7 +44,7 @@ const BOUND: [&str; 2] = ["listen", "listen-peers"];
 /// What a command line changes about the saved settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changes {
-    given: BTreeMap<&'static str, OsString>,
+    given: Values,
     unset: Vec<String>,
 }
 
@@ -73,36 +73,53 @@ impl Changes {
 
         let mut given = values(command);
         given.retain(|name, value| default.get(name) != Some(value));
+        let unset = command.serve().map(|serve| serve.unset.clone());
+        Changes { given, unset: unset.unwrap_or_default() }
+    }
+
+    pub(super) fn of_access(access: &AccessArgs) -> Changes {
+        let AccessArgs { password_file, tls, no_tls, no_password } = access.clone();
+        let given = given([
+            ("password-file", password_file.map(Into::into)),
+            ("no-password", no_password.then(|| "true".into())),
+            ("tls", tls.map(Into::into)),
+            ("no-tls", no_tls.then(|| "true".into())),
+        ]);
         Changes { given, unset: Vec::new() }
     }
 }
 
+type Values = BTreeMap<&'static str, OsString>;
+
+fn given(all: impl IntoIterator<Item = (&'static str, Option<OsString>)>) -> Values {
+    all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
 /// Returns the remembered options of a command, as they would be typed.
-fn values(command: &CliCommand) -> BTreeMap<&'static str, OsString> {
+fn values(command: &CliCommand) -> Values {
     let text = |value: &dyn fmt::Display| Some(OsString::from(value.to_string()));
-    let (own, serve) = match command {
-        CliCommand::Cluster(args) => (("port", text(&args.port)), &args.serve),
-        CliCommand::Server(args) => {
-            (("advertise", args.advertise.clone().map(Into::into)), &args.serve)
-        }
-        _ => return BTreeMap::new(),
-    };
-    let ServeArgs { max_memory, password_file, tls, metrics, .. } = serve.clone();
-    let all = [
-        own,
+    let Some(serve) = command.serve() else { return Values::new() };
+    let mut values = given([
         ("max-clients", text(&serve.max_clients)),
-        ("max-memory", max_memory.and_then(|bytes| text(&bytes))),
+        ("max-memory", serve.max_memory.and_then(|bytes| text(&bytes))),
         ("idle-timeout", text(&serve.idle_timeout)),
-        ("password-file", password_file.map(Into::into)),
-        ("no-password", text(&serve.no_password)),
-        ("tls", tls.map(Into::into)),
-        ("no-tls", text(&serve.no_tls)),
         ("reads", text(&serve.reads)),
         ("election-timeout", text(&serve.election_timeout.as_millis())),
-        ("metrics", metrics.map(Into::into)),
+        ("metrics", serve.metrics.clone().map(Into::into)),
         ("log", text(&serve.log)),
-    ];
-    all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+        ("wal", serve.wal.and_then(|route| text(&route))),
+    ]);
+    values.extend(Changes::of_access(&serve.access).given);
+    values.extend(match command {
+        CliCommand::Cluster(args) => given([("port", text(&args.port))]),
+        CliCommand::Server(args) => given([
+            ("advertise", args.advertise.clone().map(Into::into)),
+            ("advertise-clients", args.advertise_clients.clone().map(Into::into)),
+            ("zone", args.zone.as_ref().and_then(|zone| text(zone))),
+        ]),
+        _ => Values::new(),
+    });
+    values
 }
 
 /// The note in the `store` file, with a line `name=value` for each setting. Unknown ones are kept.
@@ -185,16 +202,17 @@ impl SavedSettings {
         if !kept.is_empty() {
             log::info!("options from the last start, which --unset removes: {kept}");
         }
-        let command = match (now.command, whole.command.clone()) {
-            (CliCommand::Server(args), CliCommand::Server(ServerArgs { advertise, serve, .. })) => {
-                CliCommand::Server(ServerArgs { advertise, serve, ..args })
+        let command = match (now.command, whole.command) {
+            (CliCommand::Server(args), CliCommand::Server(saved)) => {
+                let ServerArgs { advertise, advertise_clients, zone, serve, .. } = saved;
+                CliCommand::Server(ServerArgs { advertise, advertise_clients, zone, serve, ..args })
             }
             (CliCommand::Cluster(args), CliCommand::Cluster(ClusterArgs { port, serve, .. })) => {
                 CliCommand::Cluster(ClusterArgs { port, serve, ..args })
             }
             (command, _) => command,
         };
-        Ok(Invocation { command, changes: now.changes, ..whole })
+        Ok(Invocation { command, ..now })
     }
 }
 
@@ -209,7 +227,8 @@ mod tests {
     use super::*;
 
     const ALL: &str = "--advertise a:1 --max-clients 5 --max-memory 1gb --idle-timeout 1m \
-        --password-file /p --tls /t --reads lease --election-timeout 2s --metrics a:2 --log error";
+        --password-file /p --tls /t --reads lease --election-timeout 2s --metrics a:2 --log error \
+        --zone z --advertise-clients a:3 --wal written";
 
     fn parse(options: &str) -> Invocation {
         Invocation::parse_alone(format!("raftkv server --data d {options}").split_whitespace())
@@ -245,9 +264,9 @@ mod tests {
         let runs_as = |starts: &[&str], expected: &str| {
             let whole = after(starts.iter().copied().map(parse));
             let expected = parse(expected);
-            assert_eq!((whole.command, whole.wal), (expected.command, expected.wal), "{starts:?}");
+            assert_eq!(whole.command, expected.command, "{starts:?}");
         };
-        runs_as(&[ALL, "--wal direct", ""], &format!("{ALL} --wal direct"));
+        runs_as(&[ALL, "--wal direct", ""], &ALL.replace("written", "direct"));
         runs_as(&[ALL, "--reads index", ""], &ALL.replace("lease", "index"));
         runs_as(&[ALL, &format!("--unset {}", REMEMBERED.join(",")), ""], "");
         runs_as(&["--tls /t", "--no-tls", ""], "--no-tls");
@@ -258,7 +277,10 @@ mod tests {
 
     #[test]
     fn a_zone_is_remembered_and_belongs_to_one_store() {
-        let zone = |starts: &[&str]| after(starts.iter().copied().map(parse)).zone;
+        let zone = |starts: &[&str]| match after(starts.iter().copied().map(parse)).command {
+            CliCommand::Server(args) => args.zone,
+            other => panic!("{other:?}"),
+        };
         assert_eq!(zone(&["--zone a", "--zone b.1", ""]), "b.1".parse().ok());
         assert_eq!(zone(&["--zone a", "--unset zone", ""]), None);
 

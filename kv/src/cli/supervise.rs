@@ -43,7 +43,7 @@ pub(super) fn watch_signals(
     raftstore::disk::explain_bus_errors()?;
     let (events, ended) = crossbeam::channel::unbounded();
     let stop = events.clone();
-    let (path, server) = (serve.password_file.clone(), server.clone());
+    let (path, server) = (serve.access.password_file.clone(), server.clone());
     // Sending only fails if we're about to exit anyway.
     system::on_signals(
         move || reload(path.as_deref(), &server),

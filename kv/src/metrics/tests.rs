@@ -243,7 +243,7 @@ fn the_end_of_the_certificate_shows() {
     const NAME: &str = "tls_certificate_expiry_timestamp_seconds";
     let (data, certificates) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let dir = certificates.path().to_owned();
-    crate::cli::cert::run(&crate::cli::CertArgs { dir, hosts: Vec::new() }).unwrap();
+    crate::cli::cert::run(&crate::cli::cert::CertArgs { dir, hosts: Vec::new() }).unwrap();
     let tls = raftstore::transport::tls::Tls::open(certificates.path()).unwrap();
     let end = tls.expiry().unwrap().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
 

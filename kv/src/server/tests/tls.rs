@@ -9,7 +9,7 @@ use raftstore::transport::tls::{MaybeTlsStream, Side, Tls};
 use tempfile::TempDir;
 
 use super::memory::{Client, Running, command};
-use crate::cli::{CertArgs, cert};
+use crate::cli::cert::{self, CertArgs};
 use crate::client::RespLink;
 use crate::server::state::DENIED;
 use crate::server::{Password, RedisOptions};

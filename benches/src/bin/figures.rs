@@ -6,20 +6,59 @@ use std::process::ExitCode;
 use benches::compare::{CompareOptions, compare};
 use benches::effects::used_options;
 use benches::limits::check_limits;
-use benches::options::{FigureOptions, What};
+use benches::options::FigureOptions;
 use benches::sides::begin_side;
+#[cfg(feature = "store")]
+use benches::store;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 /// Prints measurements, one per line, as tab-separated name, metric, value and unit.
-// Later measurements are listed here, since `What` can't get new variants.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]
 #[allow(clippy::large_enum_variant, reason = "there is only one value")]
 enum Measurement {
-    #[command(flatten)]
-    Listed(What),
+    /// Propose, replicate and commit entries in a single thread, without disk or network
+    Core(FigureOptions),
+    /// Like `core`, with a fixed number of entries. For use with an instruction counter
+    ///
+    /// Run it under `valgrind --tool=callgrind` with two values of --entries, and take the difference.
+    CoreFixed(FigureOptions),
+    /// Duration of ticks and heartbeat rounds in nanoseconds, for one and for many groups
+    Idle(FigureOptions),
+    /// Bytes per idle node.
+    Memory(FigureOptions),
+    /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM`, `--rate` or `--outages`
+    ///
+    /// The clients talk to the leader, and a repetition starts again if the leader has changed. Redis
+    /// gets the same client and the same pipelines (--batch) as raftkv. Each repetition starts new clusters.
+    ///
+    /// With --rate, a new cluster gets SETs at equal distances, for --secs (60 by default) and until each
+    /// server has completed two checkpoints. It stops waiting for those after 15 minutes.
+    Servers(FigureOptions),
+    /// Appends to the log, synced and not.
+    #[cfg(feature = "store")]
+    Wal(FigureOptions),
+    /// Time to open a log.
+    #[cfg(feature = "store")]
+    Recovery(FigureOptions),
+    /// Three stores in one process, each with a synced log
+    ///
+    /// `raftkv` uses mapped appends, like a server. `raftkv-direct` and `raftkv-written` take the
+    /// other routes. `raftkv-unsynced` never syncs, and only runs with `--filter unsynced`.
+    ///
+    /// Each cluster is warmed up until it reuses its log files. openraft's raft-log never reuses a
+    /// file, and is warmed up with 32 MiB. The row for new logs (/new) is measured before that, with
+    /// 64 writes in flight if that is one of the loads, and otherwise with the first load.
+    #[cfg(feature = "store")]
+    E2e(FigureOptions),
+    /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
+    #[cfg(feature = "store")]
+    Floor(FigureOptions),
+    /// Like `e2e`, while one store catches up from a snapshot
+    #[cfg(feature = "store")]
+    Catchup(FigureOptions),
     /// Clusters with many regions: capacity, throughput, transactions, growth and idle cost
     #[cfg(feature = "store")]
     Regions(FigureOptions),
@@ -57,26 +96,14 @@ fn main() -> ExitCode {
     begin_side();
     // If the arguments are invalid, this prints the usage and exits with code 2.
     let measurement = Measurement::parse();
-    if !matches!(measurement, Measurement::Compare(_)) {
-        if let Err(why) = check_options() {
-            eprintln!("error: {why}");
-            return ExitCode::FAILURE;
-        }
-        benches::cells::warn_if_busy();
+    if let Measurement::Compare(options) = &measurement {
+        return compare(options);
     }
 
-    let outcome = match measurement {
-        Measurement::Compare(options) => return compare(&options),
-        Measurement::Listed(what) => run(&what),
-        #[cfg(feature = "store")]
-        Measurement::Regions(options) => benches::store::regions::run(&options),
-        #[cfg(feature = "store")]
-        Measurement::Scripts(options) => benches::store::scripts::run(&options),
-        #[cfg(feature = "store")]
-        Measurement::Stages(options) => benches::store::stages::stages(&options),
-        #[cfg(feature = "store")]
-        Measurement::Overload(options) => benches::store::overload::overload(&options),
-    };
+    let outcome = check_options().and_then(|options| {
+        benches::cells::warn_if_busy();
+        run(&measurement, &options)
+    });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
@@ -87,10 +114,10 @@ fn main() -> ExitCode {
 }
 
 /// All measurements share their options. Reports those that have no effect on this one, and
-/// fails if another is out of range.
-fn check_options() -> Result<(), String> {
+/// fails if another is out of range. Otherwise, returns them.
+fn check_options() -> Result<FigureOptions, String> {
     let matches = Measurement::command().get_matches();
-    let Some((name, given)) = matches.subcommand() else { return Ok(()) };
+    let (name, given) = matches.subcommand().expect("it was parsed");
     let options = FigureOptions::from_arg_matches(given).expect("they were parsed before");
     let used = used_options(name, &options);
 
@@ -108,30 +135,49 @@ fn check_options() -> Result<(), String> {
         }
         eprintln!("warning: --{option} has no effect on this run of `figures {name}`");
     }
-    check_limits(name, &options)
+    check_limits(name, &options).map(|()| options)
 }
 
-fn run(what: &What) -> Result<(), String> {
-    let options = what.options();
-    match what {
-        What::Servers(_) => {
+fn run(measurement: &Measurement, options: &FigureOptions) -> Result<(), String> {
+    match measurement {
+        Measurement::Compare(_) => unreachable!("it has its own exit codes"),
+        Measurement::Servers(_) => {
             #[cfg(feature = "store")]
-            benches::store::routes::routes_in(&options.dir);
+            store::routes::routes_in(&options.dir);
             println!("{}", benches::against::servers(options)?);
         }
         #[cfg(feature = "store")]
-        What::Store(benches::store::StoreWorkload::E2e(_)) => {
-            benches::store::e2e::try_run(options)?
-        }
+        Measurement::E2e(_) => store::e2e::try_run(options)?,
+        #[cfg(feature = "store")]
+        Measurement::Regions(_) => store::regions::run(options)?,
+        #[cfg(feature = "store")]
+        Measurement::Scripts(_) => store::scripts::run(options)?,
+        #[cfg(feature = "store")]
+        Measurement::Stages(_) => store::stages::stages(options)?,
+        #[cfg(feature = "store")]
+        Measurement::Overload(_) => store::overload::overload(options)?,
         _ if let Some(peer) = options.against => {
             println!("{}", benches::against::run(peer, options)?);
         }
-        What::Core(_) => benches::core::run(options),
-        What::CoreFixed(_) => benches::core::run_fixed(options),
-        What::Idle(_) => benches::idle::run(options),
-        What::Memory(_) => return benches::memory::run(options),
+        Measurement::Core(_) => benches::core::run(options),
+        Measurement::CoreFixed(_) => benches::core::run_fixed(options),
+        Measurement::Idle(_) => benches::idle::run(options),
+        Measurement::Memory(_) => benches::memory::run(options)?,
         #[cfg(feature = "store")]
-        What::Store(workload) => benches::store::run(workload),
+        Measurement::Wal(_) => on_disk(options, store::wal::run),
+        #[cfg(feature = "store")]
+        Measurement::Recovery(_) => on_disk(options, store::recovery::run),
+        #[cfg(feature = "store")]
+        Measurement::Floor(_) => on_disk(options, store::floor::run),
+        #[cfg(feature = "store")]
+        Measurement::Catchup(_) => on_disk(options, store::catchup::run),
     }
     Ok(())
+}
+
+/// Warns of the routes that don't work in the directory, and then measures.
+#[cfg(feature = "store")]
+fn on_disk(options: &FigureOptions, measure: fn(&FigureOptions)) {
+    store::routes::routes_in(&options.dir);
+    measure(options);
 }

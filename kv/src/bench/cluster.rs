@@ -55,7 +55,7 @@ impl LocalCluster {
     ) -> Result<LocalCluster, ClusterError> {
         let cluster = Cluster::start(dir, stores, |options: &mut StoreOptions| {
             if sync == Sync::Never {
-                options.open_disk = open_unsynced;
+                options.db.open_disk = open_unsynced;
             }
             configure(options);
         });

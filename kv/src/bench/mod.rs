@@ -335,7 +335,7 @@ fn in_process(
     let stores = u64::from(options.stores);
     let cluster = LocalCluster::start(&options.data, stores, options.sync, |store| {
         if options.sync == Sync::Always {
-            store.open_disk = directory_opener(route);
+            store.db.open_disk = directory_opener(route);
         }
     })?;
     let route = cluster.leader().write_route().unwrap_or(route);
@@ -479,7 +479,7 @@ fn drive(
         rate: options.rate.map(f64::from),
         warm_up: options.warm_up,
         duration: options.duration,
-        interrupt: interrupt,
+        interrupt,
     };
     let name = format!("{} clients, {payload} B", clients.len());
     let mut progress = ProgressLine::new(&name, options.duration);

@@ -94,8 +94,8 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         }
         let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
         options.server = server.clone();
-        options.open_disk = directory_opener(serve.wal.unwrap_or_default());
-        options.reads = serve.reads;
+        options.db.open_disk = directory_opener(serve.wal.unwrap_or_default());
+        options.db.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
         let transport = doors.transport(store, network.transport(store), serve.access.no_tls)?;
         starts.push((store, move || RunningStore::start(options, transport, listener)));

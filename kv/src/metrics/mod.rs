@@ -29,7 +29,6 @@ use raftstore::node::metrics::{HistogramView, NodeMetrics};
 use raftstore::store::RegionStatus;
 
 pub(crate) use self::cluster::ClusterView;
-use crate::http::Page;
 use crate::server::is_moving;
 
 /// The raw values behind the metrics.
@@ -56,29 +55,6 @@ impl Figures {
     #[must_use]
     pub fn to_text(&self) -> String {
         page(METRICS, self)
-    }
-
-    /// Returns the page at this path. `/health` fails if the store must be restarted, and `/ready`
-    /// also fails if the first region has no leader. These figures only describe one store, so the
-    /// program serves [`RunningStore::page`](crate::store::RunningStore::page) instead.
-    #[must_use]
-    pub fn page(&self, path: &str) -> Option<Page> {
-        let leaderless = first(self).filter(|region| region.leader.is_none());
-        Some(match path {
-            "/metrics" => Page::Text(self.to_text()),
-            "/health" | "/ready" if self.node.is_failed => {
-                Page::Unavailable("the store has failed; its log says why".to_owned())
-            }
-            "/health" => Page::Text("healthy\n".to_owned()),
-            "/ready" => match leaderless {
-                Some(status) => {
-                    Page::Unavailable(format!("region {} has no leader", status.region.id))
-                }
-                None if self.regions.is_empty() => Page::Unavailable("no region yet".to_owned()),
-                None => Page::Text("ready\n".to_owned()),
-            },
-            _ => return None,
-        })
     }
 }
 

@@ -13,7 +13,7 @@ use raftstore::{Region, RegionId};
 use tempfile::TempDir;
 
 use super::*;
-use crate::http::{Endpoint, EndpointLimits};
+use crate::http::{Endpoint, EndpointLimits, Page};
 use crate::store::{RunningStore, StoreOptions};
 
 /// If something takes this long, assume that it's stuck.
@@ -35,7 +35,7 @@ struct Watched {
 
 impl Watched {
     fn new(options: StoreOptions, network: &Network) -> Watched {
-        let transport = network.transport(options.store);
+        let transport = network.transport(options.db.store);
         let store = RunningStore::start(options, transport, listener()).expect("it starts");
         let store = Arc::new(store);
         let of = Arc::clone(&store);
@@ -347,7 +347,8 @@ fn open_sim(_: &Path) -> std::io::Result<Arc<dyn Disk>> {
 #[test]
 fn a_failed_sync_shows() {
     let dir = TempDir::new().expect("a directory");
-    let options = StoreOptions { open_disk: open_sim, ..options(1, 1, dir.path()) };
+    let mut options = options(1, 1, dir.path());
+    options.db.open_disk = open_sim;
     let watched = Watched::new(options, &Network::new());
     assert_eq!(watched.ask("SET a 1"), "+OK");
     assert_eq!(watched.scrape().value("server_is_failed"), 0.0);

@@ -84,7 +84,7 @@ pub use election::elect_first;
 pub use handle::NodeHandle;
 pub use host::Ticker;
 pub use lifecycle::save_if_damaged;
-pub use monitor::stores::StoreStatus;
+pub use monitor::stores::{Silence, StoreStatus};
 pub use monitor::watch::{ClusterView, ClusterWatch};
 
 /// The interval at which we save [`crate::identity`].

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use raftstore::identity::Contact;
-use raftstore::node::NodeHandle;
+use raftstore::node::{NodeHandle, Silence};
 use raftstore::{RegionId, StoreStatus};
 
 use crate::machine::KvMachine;
@@ -29,8 +29,12 @@ pub(super) fn list_stores(
         (directory.region_count() > 1).then(|| others.filter(|row| row.has_vote(store)).count())
     };
 
+    let contacts = node.contacts();
     let peers = node.status(region).map(|it| it.region.peers.clone()).unwrap_or_default();
-    let line = |store: StoreStatus| {
+    let line = |mut store: StoreStatus| {
+        if contacts.get(&store.id) == Some(&Contact::Partial) {
+            store.silence = if is_founded { Silence::Unlinked } else { Silence::Unfounded };
+        }
         let health = health.iter().find(|health| health.id == store.id);
         let wait = match store.seen {
             _ if store.is_leaving && health.is_some_and(|it| it.regions > 0) => {
@@ -44,14 +48,6 @@ pub(super) fn list_stores(
             || store.to_string(),
             |it| describe(store.clone(), it, votes(store.id), is_founded),
         );
-        // `StoreStatus` only knows two states, and can't get another field.
-        let text = match text.split_once(" state=silent") {
-            Some((head, rest)) if node.contacts().get(&store.id) == Some(&Contact::Partial) => {
-                let state = if is_founded { " state=unlinked" } else { "" };
-                format!("{head}{state}{rest}")
-            }
-            _ => text,
-        };
         let founder = if founders.contains_key(&store.id) { " founder=awaited" } else { "" };
         let is_new = peers.iter().any(|it| it.store == store.id && !node.has_run(it));
         let started = if is_new { " started=no" } else { "" };

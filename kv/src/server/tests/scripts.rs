@@ -20,8 +20,8 @@ fn with_client(scenario: impl FnOnce(&mut Client)) {
     let dir = tempfile::tempdir().unwrap();
     let id = StoreId(1);
     let mut options = StoreOptions::new(id, ClusterId(7), vec![id], dir.path().to_owned());
-    options.leader_timeout = Duration::from_secs(60);
-    options.server.answer_timeout = options.leader_timeout;
+    options.db.leader_timeout = Duration::from_secs(60);
+    options.server.answer_timeout = options.db.leader_timeout;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let store = RunningStore::start(options, Network::new().transport(id), listener).unwrap();
 

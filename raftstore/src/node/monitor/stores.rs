@@ -24,15 +24,33 @@ pub struct StoreStatus {
     pub is_full: bool,
     /// `None` if unknown.
     pub is_connected: Option<bool>,
+    /// Only matters if the store doesn't respond.
+    pub silence: Silence,
+}
+
+/// Why a store doesn't respond.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    Unexplained,
+    /// It runs, but a connection between the two stores is missing.
+    Unlinked,
+    /// It runs, but there are no links until the cluster is founded.
+    Unfounded,
 }
 
 impl fmt::Display for StoreStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "id={} role={}", self.id, self.role)?;
-        if let Some((behind, is_active)) = self.seen {
-            write!(f, " state={} behind={behind}", if is_active { "up" } else { "silent" })?;
-        } else if self.is_connected == Some(false) {
-            f.write_str(" state=silent")?;
+        let responds = self.seen.map(|(_, is_active)| is_active);
+        let is_silent = responds.or(self.is_connected) == Some(false);
+        f.write_str(match self.silence {
+            _ if responds == Some(true) => " state=up",
+            Silence::Unexplained if is_silent => " state=silent",
+            Silence::Unlinked if is_silent => " state=unlinked",
+            _ => "",
+        })?;
+        if let Some((behind, _)) = self.seen {
+            write!(f, " behind={behind}")?;
         }
         if self.is_full {
             f.write_str(" disk=full")?;
@@ -74,6 +92,7 @@ impl<M: Machine> NodeHandle<M> {
             seen: member(peer).map(seen),
             is_full: member(peer).is_some_and(|member| member.is_full),
             is_connected: is_connected(peer.store),
+            silence: Silence::Unexplained,
         };
         region.peers.iter().map(store).collect()
     }

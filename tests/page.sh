@@ -41,7 +41,7 @@ code=$(for n in {1..60}; do printf '[%d,"%*s%s",false],' "$n" $((n % 5 * 4)) '' 
 sed -e 's/"violation":true/&,"why":{"conditions":[],"rule":"whole"}/' \
     -e 's|"rules":{|&"whole":{"says":"a term has one leader","cites":"§5.2","place":"election.rs, on_vote","code":['"${code%,}"']},|; /"rules":{"whole"/s/\]},}/]}}/' \
     "$dir/failed.html" >"$dir/graded.html"
-{ cat ../docs/course.html; echo '<script>'; cat record/page/check_tools.js src/lab/course_page/check.js; echo '</script>'; } >"$dir/course.html"
+{ cat ../docs/course.html; echo '<script>'; cat record/page/check_tools.js lab/src/course_page/check.js; echo '</script>'; } >"$dir/course.html"
 port=$((20000 + RANDOM % 10000))
 "$lab" --port $port --check "$check" >/dev/null &
 served=$!

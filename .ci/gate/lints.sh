@@ -56,12 +56,12 @@ licences() {
     fi
 }
 
-# Benchmarks and simulations compile no TLS, Lua or allocator.
+# Benchmarks and simulations compile no TLS, Lua or allocator, and nothing that only the lab or the course needs.
 dependencies() {
     local selection tree
     for selection in '-p benches' '-p tests --no-default-features --features sim'; do
-        tree=$(cargo tree --prefix none $selection)
-        if cut -d ' ' -f 1 <<<"$tree" | sort -u | grep -E 'rustls|mlua|jemalloc'; then
+        tree=$(cargo tree --prefix none --edges no-dev $selection)
+        if cut -d ' ' -f 1 <<<"$tree" | sort -u | grep -E 'rustls|mlua|jemalloc|^course$|pulldown|http'; then
             echo "$selection must not depend on these. To see why it does: cargo tree $selection --invert NAME" >&2
             return 1
         fi
@@ -106,7 +106,7 @@ macos() (
 wasm() {
     has_std wasm32-wasip1 || outside 'rustup target add wasm32-wasip1' || return 0
     CARGO_TARGET_WASM32_WASIP1_RUSTFLAGS=-Awarnings \
-        cargo check --quiet -p tests --no-default-features --features sim --bin recording --target wasm32-wasip1
+        cargo check --quiet -p raftkv-lab --no-default-features --features sim --bin recording --target wasm32-wasip1
 }
 
 # The other side of the comparisons is outside the workspace. Its crates bring their own protoc.

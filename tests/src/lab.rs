@@ -4,11 +4,7 @@
 //! HTML, CSS and JavaScript are in `tests/record/page`.
 
 #[cfg(feature = "sim")]
-pub mod course_page;
-#[cfg(feature = "sim")]
 pub mod live;
-#[cfg(feature = "sim")]
-pub mod offline;
 pub mod rules;
 #[cfg(feature = "sim")]
 pub mod seed;

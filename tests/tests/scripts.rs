@@ -5,14 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
 use fastrand::Rng;
 use harness::lab::{Recorder, live, rules};
-use harness::mutants::{List, broken_rules, lists, parse};
 use harness::script::{ElectionTimeout, Options, find, run_file, run_recorded, run_text};
+use raftkv_source::mutants::{List, broken_rules, lists, parse};
 use serde_json::{Map, Value, json};
 
 #[path = "scripts/handwritten.rs"]
@@ -399,76 +398,6 @@ fn the_guide_names_a_script_to_play_and_a_rule_to_break() {
         assert!(script.is_file(), "there is no script {}", pair[0]);
         assert!(rules.contains(&format!("\nrule {}\n", pair[1])), "there is no rule {}", pair[1]);
     }
-}
-
-/// Types lines into `play`, and returns what it prints.
-fn typed(arguments: &[&str], lines: &str) -> String {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_play"))
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the program runs");
-    program.stdin.take().expect("a pipe").write_all(lines.as_bytes()).expect("it reads");
-    let output = program.wait_with_output().expect("it ends");
-    assert!(output.status.success());
-    String::from_utf8(output.stdout).expect("text")
-}
-
-#[test]
-fn commands_are_answered_as_they_are_typed_and_can_be_saved() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = directory.path().join("mine.txt");
-    let lines = "# Node 1 asks for votes.\nadd-nodes 3 voters=(1,2,3) index=10\ncampaign\nfly\ncampaign 1\n\
-                 propose-conf-change 1\nv4\nstate 1\nsave ";
-    let printed = typed(&[], &format!("{lines}{}\n", path.display()));
-    let answers: Vec<&str> = printed.lines().skip(1).collect();
-    let expected = [
-        "> > ok",
-        "> campaign: argument 1 is missing. Write `campaign N`",
-        "> unknown command. `help` lists the commands",
-        "> ok",
-        "> changes: raft proposal dropped",
-        "> n1@1 candidate last=10@1 commit=10 applied=10",
-        "> ok",
-        "> ",
-    ];
-    assert_eq!(answers, expected);
-    let saved = fs::read_to_string(&path).expect("a script");
-    assert!(saved.starts_with("# Node 1 asks for votes.\nadd-nodes 3 "), "{saved}");
-    assert!(run_text(&saved, &Options::default()).passed(), "{saved}");
-    assert_eq!(saved.matches("\n----\n").count(), 4, "{saved}");
-}
-
-#[test]
-fn typed_commands_may_have_any_line_ends_and_spaces() {
-    let lines =
-        "# A test.\nadd-nodes 1 voters=(1) index=3\npropose-conf-change 1\nv2 v3\nstate 1\n";
-    let plain = typed(&[], lines);
-    assert!(plain.contains("follower"), "{plain}");
-
-    for (from, to) in
-        [("\n", "\r"), ("\n", "\r\n"), (" ", "\u{a0}"), (" ", "\t"), ("#", "\u{feff}#")]
-    {
-        assert_eq!(typed(&[], &lines.replace(from, to)), plain, "{to:?}");
-    }
-}
-
-#[test]
-fn playing_an_empty_file_says_so() {
-    let file = tempfile::NamedTempFile::new().expect("a file");
-    assert!(typed(&[file.path().to_str().expect("text")], "").contains("the file has no commands"));
-}
-
-#[test]
-fn a_script_is_played_step_by_step_and_can_be_interrupted() {
-    let printed = typed(&["election/one_vote_a_term"], "\n\n\ncampaign 2\nrest\n");
-    assert!(printed.contains("\n[campaign 1]> ok\n[process-ready 1]> ok\n"), "{printed}");
-    // Node 2 has voted for itself, so the script takes a different course.
-    let differs =
-        "The output differs from the script:\n  Ready MustSync=true:\n- HardState Term:1 Vote:1";
-    assert!(printed.contains(differs), "{printed}");
-    assert!(printed.ends_with("\n[restart 2]> "), "{printed}");
 }
 
 /// The commands of a script with their input, but without output.

@@ -1,5 +1,5 @@
 //! The proposals that have yet to enter a log. Normally, the next [`Store::ready`] appends them, but
-//! the loop may hold them for a larger write (`node/pacing.rs`).
+//! the loop may hold them for a larger write (`node/ready_loop/group_commit.rs`).
 //!
 //! They wait in their groups, in order. So they count for all limits, and a group that stops or
 //! loses its leadership refuses them like any others.

@@ -10,9 +10,9 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::files::{Sources, TOOL, copy_times};
-use crate::source;
 use crate::stages::{self, Function, Stage};
 use crate::switch::{KEPT, Switch};
+use raftkv_source as source;
 
 /// A grader that was built from a workspace.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Grader {
         let mirror = target.join("graded");
         loop {
             switched(root, &switches)?.mirror(&mirror)?;
-            copy_times(root, &mirror, &[TOOL])?;
+            copy_times(root, &mirror, &TOOL)?;
             let errors = match compile(&mirror, target, stages)? {
                 Ok(program) => {
                     return Ok(Ok(Grader { program, root: root.to_owned(), unswitched }));
@@ -97,7 +97,7 @@ fn compile(workspace: &Path, target: &Path, stages: &[Stage]) -> Result<Compiled
     let failed = |error| format!("cargo: {error}");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--quiet", "--profile=course", "--message-format=json"]);
-    cargo.args(["--package=tests", "--no-default-features", "--bin=grader"]);
+    cargo.args(["--package=raftkv-lab", "--no-default-features", "--bin=grader"]);
     cargo.args(stages.iter().any(Stage::needs_stores).then_some("--features=sim"));
     cargo.arg("--target-dir").arg(std::path::absolute(target).map_err(failed)?);
     let output = cargo.current_dir(workspace).output().map_err(failed)?;

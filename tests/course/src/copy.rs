@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::files::{TOOL, at, copy_times, list};
-use crate::source;
 use crate::stages::{self, Function, Stage};
+use raftkv_source as source;
 
 pub(crate) const STARTED: &str = ".course/stages";
 const ORIGINAL: &str = ".course/original";
@@ -85,7 +85,7 @@ impl StudentCopy {
                 copy(&built.join(&file), &own.join(&file))?;
             }
             copy_times(built, &own, &BUILD)?;
-            copy_times(from, &self.root, &[TOOL])
+            copy_times(from, &self.root, &TOOL)
         };
         if reuse().is_err() {
             let _ = fs::remove_dir_all(&own);
@@ -239,7 +239,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::source::PLACEHOLDER;
+    use raftkv_source::PLACEHOLDER;
 
     fn workspace() -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

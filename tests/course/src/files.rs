@@ -10,8 +10,8 @@ use crate::copy::STARTED;
 const PARTS: [&str; 7] =
     ["Cargo.lock", "Cargo.toml", "benches", "kv", "raft", "raftstore", "tests"];
 
-/// The package of this tool.
-pub(crate) const TOOL: &str = "tests/course";
+/// The packages of this tool.
+pub(crate) const TOOL: [&str; 2] = ["tests/course", "tests/source"];
 
 /// The files that cargo needs, by their paths in the workspace.
 #[derive(Debug)]

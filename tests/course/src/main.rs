@@ -215,7 +215,7 @@ fn introduce(stage: &Stage, root: &Path) {
     show(stage, false);
     for function in &stage.functions {
         let text = std::fs::read_to_string(root.join(function.file)).unwrap_or_default();
-        if let Some(found) = course::source::find(&text, function.name) {
+        if let Some(found) = raftkv_source::find(&text, function.name) {
             println!("{:<22} {}:{}", function.name, function.file, found.lines.start);
         }
     }

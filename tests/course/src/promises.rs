@@ -6,7 +6,7 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-use crate::files::{TOOL, at};
+use crate::files::at;
 use crate::stages::Stage;
 
 /// These checks only find a mistake by luck, so they are no evidence.
@@ -37,7 +37,7 @@ pub enum Evidence {
 /// # Errors
 /// Fails if the quotes differ from the task, or if a sentence has no evidence.
 pub fn evidence(root: &Path, stage: &Stage) -> Result<Vec<Evidence>, String> {
-    let path = root.join(TOOL).join(format!("promises/{}.txt", stage.name));
+    let path = root.join(format!("tests/course/promises/{}.txt", stage.name));
     let list = read_to_string(&path).map_err(at(&path))?;
     parse(&list, stage).map_err(|why| format!("{}: {why}", path.display()))
 }

@@ -194,7 +194,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::source;
+    use raftkv_source as source;
 
     #[test]
     fn hints_and_other_tables_are_told_from_the_checks() {

@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::source;
 use crate::stages::Function;
+use raftkv_source as source;
 
 /// If this environment variable is set, only the functions that it lists, separated by commas,
 /// keep the student's body. `FUNCTION<N` keeps it for N calls, and reports each call.

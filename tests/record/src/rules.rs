@@ -1,6 +1,6 @@
 //! Finds the rules that a page names, and the lines of code that it shows beside them.
 
-use course::mutants;
+use raftkv_source::mutants;
 use serde_json::{Value, json};
 
 const LISTS: [&str; 3] = [
@@ -55,7 +55,7 @@ pub fn public_sources(cites: &str) -> String {
 /// Returns the lines around `text` in a function, each with its number and whether it is part of
 /// `text`. If a student has written the function in another way, this returns all of it.
 fn excerpt(source: &str, function: &str, text: &str) -> Option<Vec<Value>> {
-    let whole = || course::source::find(source, function).map(|found| found.lines);
+    let whole = || raftkv_source::find(source, function).map(|found| found.lines);
     let (shown, hits) = match find(source, function, text) {
         Some((from, count)) => (from.saturating_sub(2)..from + count + 2, from..from + count),
         None => whole().map(|lines| (lines.start - 1..lines.end - 1, 0..0))?,

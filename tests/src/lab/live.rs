@@ -1,50 +1,16 @@
-//! The live lab: serves the web page, and runs the scripts that it sends.
-//!
-//! Every request contains an entire script, and every response an entire run. The server has no
-//! state, so nothing is lost when the page is reloaded or the lab restarted. Requests can neither
-//! read files nor modify anything, and those from other sites are refused.
-//!
-//! It listens on 127.0.0.1, and accepts the hosts `127.0.0.1`, `localhost` and `[::1]` with any
-//! port, so that a forwarded port works. Other hosts and other sites get status 403.
+//! Runs the stories and other scripts for the lab.
 
 pub mod continued;
-mod guard;
 
 use std::fs::read_to_string;
-use std::io;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use kv_http::{Endpoint, EndpointLimits, Page};
 use serde_json::Value;
 
 use super::Recorder;
-use crate::mutants::Mutant;
 use crate::script::{Options, run_text};
 use continued::ContinuedRun;
-
-/// The start of a path that contains a script.
-const RUN: &str = "/run/";
-
-/// The URL contains the script, and that can be the result of a long session.
-const REQUEST_BYTES_MAX: usize = 1 << 18;
-
-/// Serves `page` and runs its scripts, until the result is dropped.
-pub fn serve(listener: TcpListener, page: String) -> io::Result<Endpoint> {
-    let limits =
-        EndpointLimits { request_bytes_max: REQUEST_BYTES_MAX, ..EndpointLimits::default() };
-    let pages = move |path: &str| Some(reply(path, &page));
-    Endpoint::start_guarded(listener, "lab", limits, guard::check, pages)
-}
-
-/// Returns the response for a path, i.e. the run of the script after `/run/`. For anything
-/// else, that's `index`.
-#[must_use]
-pub fn reply(path: &str, index: &str) -> Page {
-    let Some(script) = path.strip_prefix(RUN) else { return Page::Html(index.to_owned()) };
-    let text = percent_encoding::percent_decode_str(script).decode_utf8_lossy();
-    Page::Json(run("Your run", &text).to_string())
-}
+use raftkv_source::mutants::Mutant;
 
 /// Runs a script. The recording also contains the script with its actual `outputs`, and any
 /// errors in `wrong`.
@@ -60,7 +26,7 @@ pub fn record(title: &str, text: &str, recorder: &Recorder) -> Value {
 }
 
 /// The stories in the menu. Links may name one by its position, so new ones go to the end.
-pub(super) const STORIES: [(&str, &str); 23] = [
+pub const STORIES: [(&str, &str); 23] = [
     ("An election, and the first write", "stories/election"),
     ("One write: propose, Ready, apply, notify", "stories/write"),
     ("The deposed leader whose write succeeds", "stories/deposed_leader"),
@@ -146,11 +112,6 @@ pub fn watch(title: &str, script: &Path) -> Result<Value, String> {
 mod tests {
     use super::*;
 
-    fn run_of(path: &str) -> Value {
-        let Page::Json(run) = reply(path, "") else { panic!("{path} is not run") };
-        serde_json::from_str(&run).expect("a run")
-    }
-
     #[test]
     fn a_session_runs_again_in_the_same_way_and_can_be_saved_as_a_test() {
         let session = [
@@ -175,9 +136,9 @@ mod tests {
             "run 50ms",
             "state",
         ];
-        let script: String = session.map(|line| format!("{line}%0A----%0A%0A")).concat();
-        let run = run_of(&format!("/run/{script}"));
-        assert_eq!((&run["wrong"], &run), (&Value::Null, &run_of(&format!("/run/{script}"))));
+        let script: String = session.map(|line| format!("{line}\n----\n\n")).concat();
+        let run = super::run("", &script);
+        assert_eq!((&run["wrong"], &run), (&Value::Null, &super::run("", &script)));
         let saved = run["outputs"].as_str().expect("a script");
         assert!(saved.contains("answers set x 2: done"), "{saved}");
         let again = crate::script::run_text(saved, &Options::default());
@@ -186,10 +147,10 @@ mod tests {
 
     #[test]
     fn a_server_campaigns_when_its_timer_runs_out() {
-        let stores = "stores 3%0A----%0A%0Arun until=leader%0A----";
-        let core = "add-nodes 1 voters=(1,2) index=10%0A----%0A%0Atick 1 9%0A----";
+        let stores = "stores 3\n----\n\nrun until=leader\n----";
+        let core = "add-nodes 1 voters=(1,2) index=10\n----\n\ntick 1 9\n----";
         for (script, clock) in [(stores, "time"), (core, "ticks")] {
-            let run = run_of(&format!("/run/{script}"));
+            let run = super::run("", script);
             let events = run["events"].as_array().expect("events");
             let ended = events.iter().find(|event| event["timeout"] == true).expect("a timeout");
             let id = ended["server"].to_string();
@@ -200,13 +161,5 @@ mod tests {
             }
             assert!(end.as_u64() <= ended[clock].as_u64(), "{end} is after {ended}");
         }
-    }
-
-    #[test]
-    fn a_wrong_line_is_explained() {
-        let run = run_of("/run/stores 3%0A----%0A%0Arun fast%0A----");
-        assert_eq!(run["wrong"], "run: fast is not a time such as 30ms");
-        assert!(!run["events"].as_array().expect("events").is_empty(), "the rest is shown");
-        assert_eq!(reply("/", "page"), Page::Html("page".to_owned()));
     }
 }

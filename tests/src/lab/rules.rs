@@ -2,12 +2,12 @@
 //!
 //! This reads the lines `topic` and `shown`, whose format is at the top of `tests/rules.txt`.
 
-use crate::mutants::{List, Mutant};
+use raftkv_source::mutants::{List, Mutant};
 
 /// The rules that the lab lists first, with their section and a short title. Without one, its script
 /// ends in two leaders in one term, a lost write, a stale read or a false refusal.
 #[cfg(feature = "sim")]
-pub(super) const FIRST: [(&str, &str, &str); 13] = [
+pub const FIRST: [(&str, &str, &str); 13] = [
     ("one-vote-a-term", "§5.2", "One vote per term"),
     ("majority-of-votes", "§5.2", "A leader needs more than half of the votes"),
     ("vote-after-write", "§5.2", "A vote is on disk before it is sent"),
@@ -25,7 +25,6 @@ pub(super) const FIRST: [(&str, &str, &str); 13] = [
 
 /// A rule of Raft or of the store.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Rule {
     /// The change that switches it off.
     pub mutant: Mutant,

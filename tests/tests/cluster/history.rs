@@ -10,6 +10,8 @@ use harness::cluster::{Cluster, ClusterBackend, LogSight, SimCluster, StopMode};
 use harness::filter::MessageFilter;
 use harness::sim::{SimOptions, Time, ms};
 use kv_db::command::Expiry;
+use kv_db::engine::MemReader;
+use kv_db::service::KvService;
 use kv_db::{Cf, Condition, KvCallback, Op, OpResult, RegionSnapshot, Request, Response, Session};
 use raft::Index;
 use raftstore::disk::Disk;
@@ -128,6 +130,8 @@ fn all_kinds_of_operations_pass_on_a_correct_cluster() {
         expire(Expiry::Never, None),
         check(-1),
         check(7),
+        Op::Differs { key: key(), value: Some("1".into()), dependent: 1 },
+        Op::Keys { pattern: "k*".into() },
         Op::DeleteExpired { limit: 10 },
         Op::DeleteAll,
     ];
@@ -164,6 +168,12 @@ impl ClusterBackend for Liar {
         }
     }
 
+    fn route(&mut self, to: StoreId, region: RegionId, request: Request, callback: KvCallback) {
+        self.submit(to, region, request, callback);
+    }
+
+    forward!(fn with_service(&mut self, store: StoreId, call: &mut dyn FnMut(&KvService)) -> bool);
+    forward!(fn last_data(&self, store: StoreId) -> Option<MemReader>);
     forward!(fn stores(&self) -> Vec<StoreId>);
     forward!(fn now(&self) -> Time);
     forward!(fn advance(&mut self, until: Time));

@@ -90,7 +90,7 @@ fn a_store_that_is_too_old_gets_no_entry_until_it_is_upgraded() {
     let (dir, network) = (unpack(release), Network::new());
     let start = |id, version| {
         let mut options = options(dir.path(), cluster, &STORES, StoreId(id));
-        options.node.store.version = version;
+        options.db.node.store.version = version;
         start_on(&network, options)
     };
 

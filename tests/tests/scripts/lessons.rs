@@ -58,23 +58,3 @@ fn one_of_several_messages_can_be_dropped() {
     let lost = run["messages"].as_array().expect("messages").iter().map(|row| row[7] == true);
     assert_eq!(lost.collect::<Vec<_>>(), [false, true]);
 }
-
-#[test]
-fn a_mistyped_command_gets_advice() {
-    for (lines, advice) in [
-        ("help", "stores 3 "),
-        ("stores 3\nhelp", "power-off N "),
-        ("add-nodes 1\nhelp", "stabilize [IDS] "),
-        ("kill 2", "Begin with `stores 3`"),
-        ("stores 3\ncrash 2", "Did you mean `kill N`?"),
-        ("stores 3\nput x 5", "Did you mean `set N KEY VALUE`?"),
-        ("stores 3\nPartiton 1", "Did you mean `partition IDS`?"),
-        ("stores 3\nset x 5", "x is not a server such as 2 or n2. Write `set N KEY VALUE`"),
-        ("stores 3\nkill n2\nstate", "n2 is stopped"),
-        ("stores 3\nkill n9", "there is no store n9"),
-        ("add-nodes 1\nkill 1", "Did you mean `crash N`?"),
-    ] {
-        let printed = typed(&[], &format!("{lines}\n"));
-        assert!(printed.contains(advice), "{lines}: {printed}");
-    }
-}

@@ -26,7 +26,7 @@ impl Site {
         let (store, members) = (StoreId(id as u64), vec![StoreId(1), StoreId(2), StoreId(3)]);
         let data = self.dir.path().join(id.to_string());
         let mut options = StoreOptions::new(store, ClusterId(1), members, data);
-        options.node.store.version = version;
+        options.db.node.store.version = version;
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         RunningStore::start(options, self.network.transport(store), listener)
     }

@@ -85,7 +85,7 @@ fn is_in_lab(part: &str) -> bool {
     match part.split_once('=') {
         Some(("story", name)) => root().join(format!("tests/{name}.txt")).exists(),
         Some(("off", name)) => {
-            let lists = harness::mutants::lists(&root()).expect("lists of planted bugs");
+            let lists = raftkv_source::mutants::lists(&root()).expect("lists of planted bugs");
             lists.iter().any(|list| list.text.contains(&format!("\nrule {name}\n")))
         }
         Some(("t" | "inside", number)) => number.parse::<u64>().is_ok(),

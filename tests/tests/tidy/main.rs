@@ -223,8 +223,10 @@ fn only_benchmarks_are_benchmarks() {
         "kv/http",
         "kv/lua",
         "tests/check",
+        "tests/lab",
         "tests/node",
         "tests/record",
+        "tests/source",
         "tests/torture",
     ];
     for member in ["raft", "raftstore", "kv", "benches", "tests"].into_iter().chain(nested) {

@@ -1,12 +1,11 @@
 //! Checks that each bug can still be added, and lists a test suite that detects it. `cargo run -p
-//! tests --bin mutants` runs these suites.
+//! raftkv-lab --bin mutants` runs these suites.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
+use course::planted::stage_of;
 use course::promises::{self, Evidence};
-use harness::mutants::grader::stage_of;
-use harness::mutants::lists;
+use raftkv_source::mutants::lists;
 
 use crate::{root, texts};
 
@@ -76,15 +75,5 @@ fn every_sentence_of_a_task_has_evidence_that_exists() {
             assert_eq!(passes, must_pass, "whether {name} is a variant");
             assert_eq!(stage_of(&root(), change).map(|it| it.name), Some(stage.name), "{name}");
         }
-    }
-}
-
-#[test]
-fn selecting_an_unknown_bug_is_an_error() {
-    for option in ["--only", "--list"] {
-        let output = Command::new(env!("CARGO_BIN_EXE_mutants")).args([option, "typo"]).output();
-        let output = output.expect("the program starts");
-        assert_eq!(output.status.code(), Some(2), "{output:?}");
-        assert!(output.stderr.ends_with(b" typo\n"), "{output:?}");
     }
 }

@@ -78,8 +78,8 @@ impl ServerCluster {
         for &store in &members {
             let data = cluster._dir.path().join(format!("store{store}"));
             let mut options = StoreOptions::new(store, ClusterId(7), members.clone(), data);
-            options.node.tick = Duration::from_millis(20);
-            options.node.stop_timeout = Duration::from_millis(100);
+            options.db.node.tick = Duration::from_millis(20);
+            options.db.node.stop_timeout = Duration::from_millis(100);
             options.server.stop_grace = Duration::from_millis(100);
             set(&mut options);
             let inner = cluster.network.transport(store);

@@ -25,9 +25,9 @@ const MAYBE: &str = "the command may or may not take effect";
 
 /// Makes all timeouts between stores longer than the test.
 pub(crate) fn patient(options: &mut StoreOptions) {
-    options.leader_timeout = LONG;
+    options.db.leader_timeout = LONG;
     options.server.answer_timeout = LONG;
-    options.node.store.read_deadline_ticks = 1_000_000;
+    options.db.node.store.read_deadline_ticks = 1_000_000;
 }
 
 /// A leader loses its quorum during a write, and has to tell its clients in time.
@@ -53,8 +53,8 @@ pub(crate) fn too_slow(told: &SeenErrors) {
 /// Lets requests give up soon.
 fn impatient(options: &mut StoreOptions) {
     patient(options);
-    options.leader_timeout = Duration::from_millis(200);
-    options.node.store.read_deadline_ticks = 10;
+    options.db.leader_timeout = Duration::from_millis(200);
+    options.db.node.store.read_deadline_ticks = 10;
 }
 
 /// A store gets no new entries, and knows of no other store that could serve its clients.
@@ -126,7 +126,7 @@ pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
         let cluster = ServerCluster::start(3, |options| {
             patient(options);
             // For half of this time, the follower still hopes to find the write in its log.
-            options.leader_timeout = Duration::from_secs(4);
+            options.db.leader_timeout = Duration::from_secs(4);
         });
         let (leader, follower) = cluster.leader_and_follower();
         let term = cluster.status(leader).term;
@@ -154,9 +154,9 @@ pub(crate) fn a_connection_that_breaks(told: &SeenErrors) {
 pub(crate) fn a_leader_that_stops(told: &SeenErrors) {
     let set = |options: &mut StoreOptions| {
         patient(options);
-        options.node.requests_max = 2;
+        options.db.node.requests_max = 2;
         // Without a quorum, it remains leader for at least a second.
-        options.node.tick *= 5;
+        options.db.node.tick *= 5;
     };
     let (mut cluster, leader, mut writer) = ServerCluster::stranded(set, "INCR n");
     let mut reader = cluster.client(leader);
@@ -177,9 +177,9 @@ pub(crate) fn a_leader_that_stops(told: &SeenErrors) {
 pub(crate) fn overtaken(told: &SeenErrors) {
     let set = |options: &mut StoreOptions| {
         patient(options);
-        options.node.store.compact_entries = 4;
-        options.node.store.log_gc_count_limit = 8;
-        options.checkpoints.log_bytes_min = 64;
+        options.db.node.store.compact_entries = 4;
+        options.db.node.store.log_gc_count_limit = 8;
+        options.db.checkpoints.log_bytes_min = 64;
     };
     let (cluster, old, mut writer) = ServerCluster::stranded(set, "SET k stranded");
     let last = cluster.status(old).last;
@@ -207,9 +207,9 @@ fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (ServerCluster, SimDisk) {
     let path = Mutex::new(PathBuf::new());
     let cluster = ServerCluster::start(1, |options| {
         patient(options);
-        options.open_disk = simulated;
-        options.wal.segment_bytes = 1 << 20;
-        path.lock().clone_from(&options.data);
+        options.db.open_disk = simulated;
+        options.db.wal.segment_bytes = 1 << 20;
+        path.lock().clone_from(&options.db.data);
         set(options);
     });
     let drive = DRIVES.lock()[&*path.lock()].clone();

@@ -6,9 +6,9 @@ use std::iter::repeat;
 use std::path::Path;
 
 use course::copy::{self, StudentCopy};
-use course::source::{self, Location};
 use course::stages::{self, Function, Requirement, Stage};
 use course::switch;
+use raftkv_source::{self as source, Location};
 use serde_json::{Value, json};
 
 use crate::cause::Cause;
@@ -125,7 +125,7 @@ impl Finding<'_> {
                 format!("{} is not written yet ({file}:{line})", function.name)
             }
             // A test of the harness fails by panicking.
-            _ if file.starts_with("tests/src/") => what.clone(),
+            _ if file.starts_with("tests/") => what.clone(),
             _ if file.ends_with("invariants.rs") => {
                 format!("a server breaks an invariant of the core: {what} ({file}:{line})")
             }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{iter, thread};
 
+use course::planted::stage_of;
 use course::promises::{self, Evidence};
-use harness::mutants::grader::{PlantedGrader, stage_of};
-use harness::mutants::{Caught, Mutant};
 use parking_lot::Mutex;
+use raftkv_lab::mutants::grader::PlantedGrader;
+use raftkv_source::mutants::{Caught, Mutant};
 
 /// The result for one bug.
 #[derive(Default)]

@@ -3,15 +3,16 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-use course::source;
 use course::stages::{self, Stage};
+use raftkv_source as source;
 use raftkv_tour::html::name_of;
 use raftkv_tour::markdown::{self, Headings, escape};
 use serde_json::{Value, json};
 
-use super::live;
+use crate::mutants::PlantedCopy;
 use crate::mutants::grader::PlantedGrader;
-use crate::mutants::{self, Mutant, PlantedCopy, TextChange};
+use harness::lab::live;
+use raftkv_source::mutants::{self, Mutant, TextChange};
 
 /// Creates the page for the workspace at `root`. To break the rules, this builds a copy of the
 /// core.
@@ -40,7 +41,7 @@ pub fn create(root: &Path) -> Result<String, String> {
         .replace("/*script*/", include_str!("course_page/viewer.js"))
         .replace("{{links}}", &links)
         .replace("{{sections}}", &sections)
-        .replace("{{lab}}", &embedded(&super::page(&[], false).into())))
+        .replace("{{lab}}", &embedded(&harness::lab::page(&[], false).into())))
 }
 
 fn stories(root: &Path, stage: &Stage) -> Result<String, String> {

@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::source;
-
 /// As the code to replace, this stands for the entire body of the function.
 const WHOLE_BODY: &str = "*";
 
@@ -195,7 +193,7 @@ impl TextChange {
             return;
         }
         let text = fs::read_to_string(root.join(&self.file)).unwrap_or_default();
-        if let Some(body) = source::body(&text, &self.function) {
+        if let Some(body) = crate::body(&text, &self.function) {
             self.find = body.trim().to_owned();
         }
     }

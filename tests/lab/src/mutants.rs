@@ -2,7 +2,7 @@
 //!
 //! `tests/rules.txt` breaks one rule of Raft at a time, and `tests/mutants/*.txt` contains bugs in
 //! other parts of the code. `rules.txt` explains the format. To run the tests against every bug,
-//! use `cargo run -p tests --bin mutants`.
+//! use `cargo run -p raftkv-lab --bin mutants`.
 
 pub mod grader;
 
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use course::files::Sources;
-pub use course::mutants::{Caught, List, Mutant, TextChange, broken_rules, lists, parse};
-use course::source;
+use raftkv_source as source;
+use raftkv_source::mutants::{List, TextChange};
 
 /// The crates that can have bugs. The grader includes `raft/examples/peer.rs`, and the test `node`
 /// includes `tests/examples/figure_2.rs`.
@@ -21,7 +21,7 @@ const CRATE_ROOTS: [&str; 6] = [
     "raftstore/src/lib.rs",
     "kv/db/src/lib.rs",
     "kv/src/lib.rs",
-    "tests/src/bin/grader/main.rs",
+    "tests/lab/src/bin/grader/main.rs",
     "tests/tests/node/main.rs",
 ];
 
@@ -121,13 +121,14 @@ impl PlantedCopy {
         if output.status.success() { Ok(says) } else { Err(says) }
     }
 
-    /// Builds a program of the harness that only needs the feature `sim`, and returns its path.
+    /// Builds a program of this package or the harness that needs no server, and returns its path.
     pub fn build(&self, bin: &str) -> Result<PathBuf, String> {
         self.cargo(&[
             "build",
             "-p=tests",
+            "-p=raftkv-lab",
             "--no-default-features",
-            "--features=sim",
+            "--features=sim,pages",
             "--bin",
             bin,
         ])?;
@@ -161,6 +162,8 @@ fn planted(root: &Path, lists: &[List]) -> Result<Sources, String> {
 
 #[cfg(test)]
 mod tests {
+    use raftkv_source::mutants::{Caught, parse};
+
     use super::*;
 
     const LIST: &str = "# A list.\n\nrule a\nsays §1: a\nfile x.rs f\n- a < b\n+ true\ncaught paper 1 old\n\n\

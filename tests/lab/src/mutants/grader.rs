@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use course::build::Grader;
-use course::source;
+use course::planted::{changes, contains};
 use course::stages::{self, Function, Stage};
+use raftkv_source::mutants::Mutant;
 use serde_json::Value;
 
-use super::{Mutant, PlantedCopy, TextChange};
+use super::PlantedCopy;
 
 /// The grader of a [`PlantedCopy`].
 #[derive(Debug)]
@@ -96,23 +97,4 @@ impl PlantedGrader {
             _ => Err(format!("{} fails without a page: {text}", mutant.name)),
         }
     }
-}
-
-/// Returns the stage in which a student could write this bug or variant.
-#[must_use]
-pub fn stage_of(root: &Path, mutant: &Mutant) -> Option<Stage> {
-    stages::all()
-        .into_iter()
-        .find(|stage| stage.functions.iter().any(|it| changes(root, mutant, *it)))
-}
-
-fn changes(root: &Path, mutant: &Mutant, function: Function) -> bool {
-    mutant.changes.iter().any(|change| contains(root, function, change))
-}
-
-fn contains(root: &Path, function: Function, change: &TextChange) -> bool {
-    let text = || fs::read_to_string(root.join(function.file)).unwrap_or_default();
-    function.file == change.file
-        && ["", function.name].contains(&change.function.as_str())
-        && source::body(&text(), function.name).is_some_and(|body| body.contains(&change.find))
 }

@@ -55,7 +55,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
 
-    use crate::lab::live::serve;
+    use crate::server::serve;
 
     const RUN: &str = "/run/stores%201%0A----";
 

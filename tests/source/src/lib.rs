@@ -1,5 +1,7 @@
 //! Finds functions in Rust source code.
 
+pub mod mutants;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -14,7 +16,7 @@ pub struct Location {
     /// The bytes between the braces.
     pub body: Range<usize>,
     /// The names of the parameters, without `self`.
-    pub(crate) parameters: Vec<String>,
+    pub parameters: Vec<String>,
 }
 
 /// Finds the function with this name. If there are several, the outermost one wins, and then the
@@ -35,7 +37,8 @@ pub fn names(source: &str) -> Vec<String> {
 }
 
 /// Returns the file's own `use` declarations, except for those with a condition.
-pub(crate) fn imports(source: &str) -> String {
+#[must_use]
+pub fn imports(source: &str) -> String {
     let tokens = blocks(source).next().unwrap_or_default();
     let import = |item: &[TokenTree]| {
         let (before, import) = item.split_at(item.iter().position(|token| is(token, "use"))?);
@@ -92,7 +95,8 @@ fn parameters(list: TokenStream) -> Vec<String> {
 }
 
 /// Returns whether a function has the same body in two texts, apart from white space.
-pub(crate) fn has_same_body(one: &str, other: &str, name: &str) -> bool {
+#[must_use]
+pub fn has_same_body(one: &str, other: &str, name: &str) -> bool {
     let words = |text| body(text, name).map(str::split_whitespace);
     words(one).zip(words(other)).is_some_and(|(one, other)| one.eq(other))
 }

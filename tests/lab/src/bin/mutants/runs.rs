@@ -4,7 +4,7 @@
 
 use std::iter;
 
-use harness::mutants::Caught;
+use raftkv_source::mutants::Caught;
 
 /// A change of timing makes each seed another run, so a recorded count is only an estimate. A bug
 /// has survived once it has passed this many times that count.

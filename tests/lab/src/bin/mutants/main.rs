@@ -1,5 +1,5 @@
 //! Mutation testing: adds bugs to a copy of the source code, and checks that the tests notice. Run
-//! it with `cargo run -p tests --bin mutants`.
+//! it with `cargo run -p raftkv-lab --bin mutants`.
 //!
 //! The bugs are listed in `tests/rules.txt` and `tests/mutants/*.txt`. It would take too long to
 //! compile each one separately, so the copy in `target/mutants` contains all of them, and an
@@ -26,10 +26,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use course::planted::stage_of;
 use course::stages::{self, Stage};
 use harness::lab::live;
-use harness::mutants::grader::{PlantedGrader, stage_of};
-use harness::mutants::{Caught, List, Mutant, PlantedCopy, lists};
+use raftkv_lab::mutants::PlantedCopy;
+use raftkv_lab::mutants::grader::PlantedGrader;
+use raftkv_source::mutants::{Caught, List, Mutant, lists};
 use serde_json::Value;
 
 use crate::grading::{Grade, on_all_cores};
@@ -110,7 +112,7 @@ fn main() -> ExitCode {
 
 /// Runs the tests for all selected bugs, and returns whether they have detected every one.
 fn run(args: &MutantsArgs) -> Result<bool, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no workspace")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).ok_or("no workspace")?;
     let mut lists = lists(root)?;
     check_names(args, &lists)?;
 

@@ -10,12 +10,12 @@
 //! report ◄────┘  └───── progress, recording ──── scene ◄──┘
 //! ```
 
-#[path = "../../../../raft/tests/common/mod.rs"]
+#[path = "../../../../../raft/tests/common/mod.rs"]
 mod common;
-#[path = "../../../../raft/tests/explorer/search.rs"]
+#[path = "../../../../../raft/tests/explorer/search.rs"]
 #[allow(dead_code, reason = "the explorer's own tests use the rest")]
 mod search;
-#[path = "../../../../raft/tests/explorer/world.rs"]
+#[path = "../../../../../raft/tests/explorer/world.rs"]
 mod world;
 
 mod camera;

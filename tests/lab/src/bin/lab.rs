@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use clap::Parser;
-use harness::lab::{self, live, offline};
-use harness::mutants::{self, PlantedCopy};
+use harness::lab::{self, live};
 use harness::script;
+use raftkv_lab::mutants::PlantedCopy;
+use raftkv_lab::{course_page, offline, server};
+use raftkv_source::mutants;
 use serde_json::Value;
 
 /// Run scripts and create a web page to step through them
@@ -59,7 +61,7 @@ fn main() -> ExitCode {
 
 fn run(args: LabArgs) -> Result<(), String> {
     if let Some(path) = &args.course {
-        return write(path, &lab::course_page::create(workspace()?)?);
+        return write(path, &course_page::create(workspace()?)?);
     }
     if let Some(path) = &args.offline {
         let module = match args.keep_module {
@@ -94,7 +96,7 @@ fn run(args: LabArgs) -> Result<(), String> {
     }
     let listener = TcpListener::bind(("127.0.0.1", args.port))
         .map_err(|e| format!("port {}: {e}. Choose another one with --port.", args.port))?;
-    let served = live::serve(listener, page).map_err(|e| e.to_string())?;
+    let served = server::serve(listener, page).map_err(|e| e.to_string())?;
     println!("Open http://{} in a browser. Ctrl-C ends the lab.", served.address());
     loop {
         std::thread::park();
@@ -102,7 +104,7 @@ fn run(args: LabArgs) -> Result<(), String> {
 }
 
 fn workspace() -> Result<&'static Path, &'static str> {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("no workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).ok_or("no workspace")
 }
 
 fn write(path: &Path, page: &str) -> Result<(), String> {

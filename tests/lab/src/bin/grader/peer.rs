@@ -10,7 +10,7 @@
 //!                   history, film ◄  └────────── effects ──────────┘
 //! ```
 
-#[path = "../../../../raft/examples/peer.rs"]
+#[path = "../../../../../raft/examples/peer.rs"]
 #[allow(dead_code, unreachable_pub, reason = "it is a program of its own")]
 mod example;
 

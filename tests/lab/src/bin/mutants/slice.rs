@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use harness::mutants::{List, Mutant};
+use raftkv_source::mutants::{List, Mutant};
 
 use crate::{Suites, Verdict, is_graded, is_quick, variants};
 

@@ -10,11 +10,12 @@ use std::process::Command;
 
 use serde_json::{Map, Value, json};
 
-use super::live::{self, STORIES};
-use super::rules::{self, Rule};
-use crate::mutants::{self, List, PlantedCopy};
-use crate::page::page_of;
-use crate::script;
+use crate::mutants::PlantedCopy;
+use harness::lab::live::{self, STORIES};
+use harness::lab::rules::{self, Rule};
+use harness::script;
+use raftkv_record::page::page_of;
+use raftkv_source::mutants::{self, List};
 
 const TARGET: &str = "wasm32-wasip1";
 const PAGE_BYTES_MAX: usize = 4_000_000;
@@ -56,7 +57,13 @@ pub fn build_module(root: &Path) -> Result<String, String> {
     flags.extend(registries().map(|dir| format!("--remap-path-prefix={}=crates", dir.display())));
 
     let built = Command::new("cargo")
-        .args(["build", "--profile=page", "-p=tests", "--no-default-features", "--features=sim"])
+        .args([
+            "build",
+            "--profile=page",
+            "-p=raftkv-lab",
+            "--no-default-features",
+            "--features=sim",
+        ])
         .args(["--bin=recording", "--target", TARGET])
         .env("CARGO_TARGET_DIR", &copy.target)
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use harness::mutants::broken_rules;
 use harness::script::{self, Play};
+use raftkv_source::mutants::broken_rules;
 
 /// Executes commands on a group of Raft servers. They can be saved as a script, which is also a test
 #[derive(Parser)]
@@ -39,8 +39,7 @@ fn main() -> ExitCode {
 }
 
 fn play(args: &PlayArgs) -> Result<(), String> {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    print!("{}", broken_rules(&tests.join("..")));
+    print!("{}", broken_rules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")));
     let mut play = match &args.script {
         None => Play::default(),
         Some(name) => {

@@ -163,6 +163,10 @@ impl SnapshotSource for ToyRegion {
     fn write(&self, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         self.commands.iter().try_for_each(|command| out(command))
     }
+
+    fn hash(&self, _: &mut dyn FnMut(u64)) -> Option<u64> {
+        Some(self.commands.len() as u64)
+    }
 }
 
 /// The only thing left after a restart.

@@ -214,8 +214,9 @@ impl Cluster {
     #[track_caller]
     pub(super) fn region_to_submit(&mut self, request: &Request) -> RegionId {
         let mut ops = request.ops.iter();
-        let op =
-            ops.find(|op| op.key().is_some() || matches!(op, Op::Scan { .. } | Op::Count { .. }));
+        let op = ops.find(|op| {
+            op.key().is_some() || matches!(op, Op::Scan { .. } | Op::Count { .. } | Op::Keys { .. })
+        });
         // With fixed regions, only the region that has opened a session knows it.
         let is_bound =
             self.is_region_chosen || (request.session.is_some() && !self.back.has_split());
@@ -431,7 +432,8 @@ impl Cluster {
 
 fn is_meant_for(op: &Op, region: &Region) -> bool {
     let (Op::Scan { start, end, .. } | Op::Count { start, end, .. }) = op else {
-        return op.key().is_some_and(|key| region.contains(key));
+        let pattern = if let Op::Keys { pattern } = op { Some(pattern) } else { None };
+        return op.key().or(pattern).is_some_and(|key| region.contains(key));
     };
 
     // An empty bound stands for that of the region. Region 1 only has the empty key after a split.

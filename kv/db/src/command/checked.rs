@@ -1,7 +1,7 @@
 //! The only kind of body that the service can propose.
 //!
 //! A store halts at an entry that it can't decode, and again at every start. So a body must come from
-//! an encoder whose output always decodes, or must be decoded once. The same pass notes its
+//! an encoder whose output always decodes, or must be decoded first. The same pass notes its
 //! [`Demands`], which only the leader can judge.
 
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! What a region tells a router besides the results of operations. A [`Response`] can't get new
-//! fields, so it travels as a further [`OpResult::Integer`].
+//! What a region tells a router besides the results of operations. The encoding of a [`Response`] has
+//! no place for it, so it travels as a further [`OpResult::Integer`].
 
 use raft::Index;
 

@@ -1,7 +1,7 @@
 //! The messages with which a leader reads the clocks of the other stores.
 //!
 //! Each is a kind (0 poll, 1 reading), followed by its fields as numbers. An optional field comes
-//! after a flag. They travel as a `Bulletin`.
+//! after a flag. They travel as `Gossip`.
 
 use bytes::Bytes;
 use raft::Term;

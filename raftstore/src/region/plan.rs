@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 use raft::{ConfChange, ConfChangeKind, ConfChangeSingle, NodeId};
 
 use super::Region;
+use super::is_quorum;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
@@ -66,8 +67,7 @@ impl MemberStep {
     /// Returns whether the region can still commit after this step, if only the members for which
     /// `works` is true respond.
     pub(crate) fn keeps_quorum(&self, region: &Region, works: impl Fn(NodeId) -> bool) -> bool {
-        self.relies_on(region)
-            .is_none_or(|all| 2 * all.iter().filter(|id| works(**id)).count() > all.len())
+        self.relies_on(region).is_none_or(|all| !all.is_empty() && is_quorum(&all, works))
     }
 }
 

@@ -7,6 +7,7 @@ use crate::machine::Machine;
 use crate::node::NodeHandle;
 use crate::region::{Peer, RegionId, StoreId, awaited};
 use crate::store::MemberStatus;
+use raft::quorum::Majority;
 
 /// A store as seen by itself or by another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,10 +113,8 @@ impl<M: Machine> NodeHandle<M> {
 
         // The commit index is more recent than `members`, so compare them with each other.
         let member = |id| status.members.iter().find(|member| member.id == id);
-        let voters = status.region.conf.voters.iter().filter_map(|id| member(*id));
-        let mut matched: Vec<_> = voters.map(|voter| voter.matched).collect();
-        matched.sort_unstable();
-        let commit = matched.iter().nth_back(matched.len() / 2).copied().unwrap_or(0);
+        let voters: Majority = status.region.conf.voters.iter().copied().collect();
+        let commit = voters.committed(|id| member(id).map_or(0, |it| it.matched));
         let is_ready = |id| {
             id == status.peer || member(id).is_some_and(|it| it.is_active && it.matched >= commit)
         };

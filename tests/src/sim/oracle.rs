@@ -8,7 +8,7 @@
 //! | 4 | a committed entry has the same term on every store | Log Matching | every event |
 //! | 5 | a committed entry never changes its term or content | State Machine Safety | every event and apply |
 //! | 6 | a new leader has every committed entry | Leader Completeness | every event |
-//! | 7 | a committed entry is durable on a majority of disks | §5.3, T§10.2.1 | every event |
+//! | 7 | the voters that lack a committed entry on their disks can't elect a leader | §5.3, T§10.2.1 | every event |
 //! | 8 | `compacted ≤ applied ≤ commit ≤ last` [^1] | | every event |
 //! | 9 | messages only promise durable data | P1; `shadow` | every message |
 //! | 10 | stores with the same applied index have the same state | State Machine Safety | every `state_every` indexes |
@@ -44,6 +44,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft::quorum::{Majority, VoteResult};
 use raft::{
     Body, Entry, EntryRef, Index, LogId, Membership, Message, NodeId, RawNode, RoleKind, Term,
 };
@@ -64,6 +65,37 @@ const STATE_MACHINE_SAFETY: &str = "State Machine Safety";
 /// by the words before the first quote or bracket, so put keys and other data after one.
 pub(crate) fn broken(rule: &str, region: RegionId, what: &str) -> String {
     format!("region {region} breaks a rule ({rule}): {what}")
+}
+
+/// Checks that every later leader must have a committed entry. This asks the core who can elect, but
+/// never what it may commit, since that is under test.
+fn check_commit(
+    region: RegionId,
+    id: LogId,
+    half: &Majority,
+    has: impl Fn(NodeId) -> bool,
+) -> Result<(), String> {
+    let voters = half.voters();
+    let (holding, lacking): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|it| has(**it));
+    let elects =
+        |some: &[NodeId]| half.vote_result(|it| Some(some.contains(&it))) == VoteResult::Won;
+    let plain = voters.len() / 2 + 1;
+
+    let (rule, why) = if elects(&lacking) {
+        (
+            "a commit must survive every election",
+            format!("{lacking:?} can elect a leader without it"),
+        )
+    } else if holding.len() < plain && voters.windows(plain).all(elects) {
+        ("a commit needs a majority of disks", format!("the voters are {voters:?}"))
+    } else {
+        return Ok(());
+    };
+    Err(broken(
+        rule,
+        region,
+        &format!("entry {id} is committed, but only durable on {holding:?}, and {why}"),
+    ))
 }
 
 /// The first entry to be committed at an index.
@@ -432,20 +464,16 @@ impl Oracles {
         let is_in_tail = self.tails.get(&region).is_some_and(|end| id <= *end);
         self.tail_entries += u64::from(is_in_tail);
 
-        let has = |voter: &NodeId| {
-            let store = stores_of.get(&(region, *voter)).map_or(voter.get(), |store| store.0);
+        let has = |voter: NodeId| {
+            let store = stores_of.get(&(region, voter)).map_or(voter.get(), |store| store.0);
             let disk = usize::try_from(store - 1).ok().and_then(|at| disks.get(at));
             disk.is_some_and(|disk| disk.has_had(region, id))
         };
         // Use the membership known to the first store that considers the entry committed (i.e. the
-        // leader). In a joint configuration, both halves need a majority.
+        // leader).
         for half in [&members.voters.incoming, &members.voters.outgoing] {
-            let (voters, durable) =
-                (half.voters(), half.voters().iter().filter(|id| has(id)).count());
-            if !voters.is_empty() && durable * 2 <= voters.len() && !is_in_tail {
-                let what =
-                    format!("entry {id} is committed, but durable on {durable} of {voters:?}");
-                return Err(broken("a commit needs a majority of disks", region, &what));
+            if !half.is_empty() && !is_in_tail {
+                check_commit(region, id, half, has)?;
             }
         }
         log.push(Committed { term: id.term, by, content: None });

@@ -20,7 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory as _, Parser};
 use harness::chaos::{self, Cuts, FailedSeed, Injected, REPAIR_SEEDS, SeedReport, shrink};
 use harness::linearizability::{self, lists};
 
@@ -89,9 +90,12 @@ fn first_seed(text: &str) -> Result<u64, String> {
     }
 }
 
-/// For minimizing a failure (set automatically).
+/// Narrows the runs down. Apart from `stores`, these are for minimizing a failure.
 #[derive(Debug, clap::Args)]
 struct Less {
+    /// Only simulate clusters of this size, whose voters never change
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
+    stores: Option<u64>,
     /// Only inject these faults, e.g. 3,17 or none
     #[arg(long, value_parser = numbers, requires = "seed")]
     faults: Option<Numbers>,
@@ -123,9 +127,9 @@ fn numbers(text: &str) -> Result<Numbers, String> {
 
 impl Less {
     fn cuts(&self) -> Cuts {
-        let Less { faults, lists, shared, chaos_ms, tail } = self;
+        let Less { stores, ref faults, lists, shared, chaos_ms, tail } = *self;
         let faults = faults.clone().map(|Numbers(faults)| faults);
-        Cuts { faults, lists: *lists, shared: *shared, chaos_ms: *chaos_ms, tail: *tail }
+        Cuts { stores, faults, lists, shared, chaos_ms, tail }
     }
 }
 
@@ -134,13 +138,13 @@ thread_local! {
 }
 
 /// Prints the seed of a panic.
-fn tell_seeds_of_panics() {
+fn tell_seeds_of_panics(cuts: Cuts) {
     let usual = take_hook();
     set_hook(Box::new(move |info| {
         usual(info);
         if let Some(seed) = SEED.get() {
             println!("FAILED seed {seed}: a panic");
-            println!("{}", again(seed, &Cuts::default()));
+            println!("{}", again(seed, &cuts));
         }
     }));
 }
@@ -173,7 +177,8 @@ fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
     let (jobs, cuts) = (args.jobs.unwrap_or(cores).max(1), args.less.cuts());
     let next = AtomicU64::new(first);
     let failed = AtomicBool::new(false);
-    let results = Mutex::new((Total::default(), Vec::new()));
+    let results =
+        Mutex::new((Total { is_narrowed: cuts.stores.is_some(), ..Total::default() }, Vec::new()));
     let work = || {
         while !failed.load(Ordering::Relaxed)
             && args.budget.is_none_or(|budget| started.elapsed() < budget)
@@ -254,10 +259,10 @@ fn by_kind(found: &[FailedSeed]) -> Failures {
     kinds
 }
 
-fn tell_kinds(kinds: &Failures, out: &mut impl io::Write) -> io::Result<()> {
+fn tell_kinds(kinds: &Failures, cuts: &Cuts, out: &mut impl io::Write) -> io::Result<()> {
     for (kind, seeds) in kinds {
         writeln!(out, "FAILED {} of the seeds: {kind}", seeds.len())?;
-        seeds.iter().try_for_each(|seed| writeln!(out, "  {}", again(*seed, &Cuts::default())))?;
+        seeds.iter().try_for_each(|seed| writeln!(out, "  {}", again(*seed, cuts)))?;
     }
     Ok(())
 }
@@ -271,7 +276,11 @@ fn write_page(path: &Path, seed: u64, cuts: &Cuts, out: &mut impl io::Write) -> 
 
 fn main() -> ExitCode {
     let args = SimArgs::parse();
-    tell_seeds_of_panics();
+    if args.less.stores.is_some() && args.first_seed() >= chaos::REGION_SEEDS {
+        let why = "--stores is for a single region, so not for the seeds of --regions or --repairs";
+        SimArgs::command().error(ErrorKind::ArgumentConflict, why).exit();
+    }
+    tell_seeds_of_panics(args.less.cuts());
     if args.seed.is_none() && !args.json {
         println!("from seed {} (--first {})", args.first_seed(), args.first);
     }
@@ -286,7 +295,7 @@ fn main() -> ExitCode {
     };
     let told = match args.keep_going {
         true if args.json => told,
-        true => told.and(tell_kinds(&kinds, &mut out)),
+        true => told.and(tell_kinds(&kinds, &args.less.cuts(), &mut out)),
         false => found.iter().fold(told, |told, what| told.and(tell(what, &args, &mut out))),
     };
     let told = match (&args.page, args.seed) {
@@ -390,6 +399,8 @@ const SEEDS_MIN: u64 = 500;
 /// Adds up all seeds that have passed.
 #[derive(Debug, Default)]
 struct Total {
+    /// Some faults are impossible in clusters of a single size.
+    is_narrowed: bool,
     seeds: u64,
     region_seeds: u64,
     trouble_seeds: u64,
@@ -432,6 +443,7 @@ impl Total {
     fn floor(&self, kind: &str) -> u64 {
         let seeds = self.seeds - self.trouble_seeds - self.repair_seeds;
         match kind {
+            _ if self.is_narrowed => 0,
             // A repair that refuses everything would do no harm either.
             "loss without a refusal" => (self.repair_seeds * 4 / 5).saturating_sub(15),
             _ if REPAIR_KINDS.contains(&kind) => self.repair_seeds / 50,

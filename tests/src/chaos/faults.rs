@@ -607,8 +607,14 @@ pub struct ChaosPlan {
 impl ChaosPlan {
     /// Draws the plan of `seed`.
     pub fn draw(seed: u64) -> ChaosPlan {
+        ChaosPlan::draw_for(seed, None)
+    }
+
+    /// With a number of `stores`, the cluster has that many voters throughout.
+    pub(super) fn draw_for(seed: u64, stores: Option<u64>) -> ChaosPlan {
+        let may_change_members = stores.is_none();
         let mut rng = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let mut options = options(seed, &mut rng);
+        let mut options = options(seed, stores, &mut rng);
         let stores = options.stores;
         let mut all: Vec<StoreId> = (1..=stores).map(StoreId).collect();
         rng.shuffle(&mut all);
@@ -629,7 +635,7 @@ impl ChaosPlan {
             // Some messages may be delayed while the stores create the cluster.
             options.net.no_handshake_permille = more.u16(..1000);
         }
-        if more.bool() {
+        if more.bool() && may_change_members {
             faults[FaultKind::Members] = more.u32(1..=10);
             faults.may_resize = dead == 0 && faults.may_rot.is_empty();
             options.dead_ticks = more.u64(20..2000);
@@ -679,8 +685,8 @@ fn rot(faults: &mut FaultPlan, rng: &mut fastrand::Rng, may_rot: &[StoreId]) {
     }
 }
 
-fn options(seed: u64, rng: &mut fastrand::Rng) -> SimOptions {
-    let stores = [1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5][rng.usize(..12)];
+fn options(seed: u64, stores: Option<u64>, rng: &mut fastrand::Rng) -> SimOptions {
+    let stores = stores.unwrap_or([1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5][rng.usize(..12)]);
     let mut options = SimOptions::new(stores, seed);
     options.drift_percent = rng.u8(..20);
     options.heartbeat_ticks = rng.u32(1..3);
@@ -774,6 +780,13 @@ mod tests {
         plans.sort_unstable();
         plans.dedup();
         assert_eq!(plans.len(), 200);
+    }
+
+    #[test]
+    fn a_cluster_of_a_given_size_keeps_its_members() {
+        for plan in (0..100).map(|seed| ChaosPlan::draw_for(seed, Some(5))) {
+            assert_eq!((plan.options.stores, plan.faults[FaultKind::Members]), (5, 0));
+        }
     }
 
     #[test]

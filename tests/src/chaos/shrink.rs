@@ -30,7 +30,7 @@ pub fn shrink(
         return None;
     }
 
-    let plan = failure.cuts.apply(ChaosPlan::draw(failure.seed));
+    let plan = failure.cuts.plan(failure.seed);
     shrinking.times(&plan);
     shrinking.clients(&plan);
     shrinking.faults(&plan);

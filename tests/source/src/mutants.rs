@@ -76,7 +76,7 @@ pub fn lists(root: &Path) -> Result<Vec<List>, String> {
     Ok(lists)
 }
 
-/// Lists the rules of Raft that are missing from the source code in `root`, one per line. If the
+/// Lists the rules of Raft whose code in `root` differs from its quote, one per line. If the
 /// same code implements several rules, only the first one counts.
 #[must_use]
 pub fn broken_rules(root: &Path) -> String {
@@ -87,7 +87,10 @@ pub fn broken_rules(root: &Path) -> String {
         if let Some(change) = rule.changes.iter().find(|change| !change.is_in(root))
             && missing.insert(&change.find)
         {
-            described += &format!("{} breaks a rule: {}\n", change.file, rule.says);
+            described += &format!(
+                "{} has changed where it enforces this rule, which may still hold: {}\n",
+                change.file, rule.says
+            );
         }
     }
     described

@@ -11,7 +11,9 @@ use super::suite::Fatal;
 impl Directive {
     pub(super) fn word(&self, position: usize) -> Result<&str, Fatal> {
         let missing = || Fatal::misuse(format!("argument {} is missing", position + 1));
-        Ok(&self.args.get(position).ok_or_else(missing)?.key)
+        let arg = self.args.get(position).ok_or_else(missing)?;
+        arg.is_read.update(|was| was || arg.is_bare());
+        Ok(&arg.key)
     }
 
     pub(super) fn number<T: FromStr<Err: Display>>(&self, position: usize) -> Result<T, Fatal> {
@@ -23,14 +25,37 @@ impl Directive {
     }
 
     pub(super) fn value(&self, key: &str) -> Result<&str, Fatal> {
-        let arg = self.args.iter().find(|arg| arg.key == key);
-        let value = arg.and_then(|arg| arg.values.first());
-        value.map(String::as_str).ok_or_else(|| Fatal::new(format!("argument {key}= is missing")))
+        let arg = self.args.iter().find(|arg| arg.key == key && !arg.is_bare());
+        let arg = arg.ok_or_else(|| Fatal::new(format!("argument {key}= is missing")))?;
+        arg.is_read.update(|was| was || arg.values.len() == 1);
+        Ok(&arg.values[0])
+    }
+
+    /// The values of all arguments with this key.
+    pub(super) fn values(&self, key: &str) -> impl Iterator<Item = &String> {
+        self.read(move |arg| arg.key == key && !arg.is_bare()).flat_map(|arg| &arg.values)
     }
 
     /// All arguments without a value, i.e. the node ids.
     pub(super) fn nodes(&self) -> Result<Vec<NodeId>, Fatal> {
-        self.args.iter().filter(|arg| arg.is_bare()).map(|arg| node(&arg.key)).collect()
+        self.read(Arg::is_bare).map(|arg| node(&arg.key)).collect()
+    }
+
+    /// The arguments for which `is_wanted` is true. The caller must use them.
+    pub(super) fn read(&self, is_wanted: impl Fn(&Arg) -> bool) -> impl Iterator<Item = &Arg> {
+        self.args.iter().filter(move |arg| is_wanted(arg)).inspect(|arg| arg.is_read.set(true))
+    }
+
+    /// Fails if the command has ignored an argument, other than a comment at the end.
+    pub(super) fn check_read(&self) -> Result<(), Fatal> {
+        let unread = self.args.iter().find(|arg| !arg.is_read.get());
+        let Some(arg) = unread.filter(|arg| !arg.key.starts_with('#')) else { return Ok(()) };
+        let values = match &arg.values[..] {
+            [] => String::new(),
+            [value] => format!("={value}"),
+            values => format!("=({})", values.join(",")),
+        };
+        Err(Fatal::misuse(format!("`{}{values}` would have no effect", arg.key)))
     }
 }
 

@@ -19,7 +19,7 @@ use super::confchange::parse_changes;
 use super::describe::{EtcdMessage, describe_entry, lead, progress_lines, state_name};
 use super::env::{Env, Stop};
 use super::golang;
-use super::grammar::{Arg, Directive};
+use super::grammar::Directive;
 use super::limits;
 use super::network::{copy_msgs, damage_msgs, deliver_msgs, hold_msgs};
 use super::node::{ScriptNode, Template};
@@ -81,6 +81,10 @@ pub(super) fn run(env: &mut Env, directive: &Directive) -> Result<String, Fatal>
         return Err(fatal.clone());
     }
 
+    if result.is_err() {
+        // It may have ended before it came to all of its arguments.
+        directive.read(|_| true).for_each(drop);
+    }
     for id in env.ids() {
         env.add_work(id, 1)?;
         env.record(id, Trigger::Command);
@@ -97,6 +101,17 @@ pub(super) fn run(env: &mut Env, directive: &Directive) -> Result<String, Fatal>
     }
     let text = env.out.take();
     Ok(if text.is_empty() { "ok".to_owned() } else { text })
+}
+
+/// Runs a command that changes nothing, without the checks of safety.
+pub(super) fn look(env: &mut Env, directive: &Directive) -> Result<String, Fatal> {
+    env.out.set_level("debug");
+    env.out.take();
+    match execute(env, directive) {
+        Ok(()) => Ok(env.out.take()),
+        Err(Stop::Error(error)) => Err(Fatal::new(error)),
+        Err(Stop::Fatal(fatal)) => Err(fatal),
+    }
 }
 
 fn execute(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
@@ -159,7 +174,7 @@ fn add_nodes(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let mut template = Template::default();
     for arg in &directive.args[1..] {
         for value in &arg.values {
-            set(&mut template, &arg.key, value)?;
+            arg.is_read.set(set(&mut template, &arg.key, value)?);
         }
     }
     if template.snapshot != Snapshot::default() {
@@ -171,8 +186,8 @@ fn add_nodes(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     env.add_nodes(count, &template)
 }
 
-/// Sets an option for new nodes.
-fn set(template: &mut Template, key: &str, value: &str) -> Result<(), Stop> {
+/// Sets an option for new nodes. Returns whether there is such an option.
+fn set(template: &mut Template, key: &str, value: &str) -> Result<bool, Stop> {
     let flag = || golang::parse_bool(value).map_err(Fatal::new);
     let conf_state = &mut template.snapshot.meta.conf_state;
     let config = &mut template.config;
@@ -209,9 +224,9 @@ fn set(template: &mut Template, key: &str, value: &str) -> Result<(), Stop> {
         "inflight-bytes-max" => config.inflight_bytes_max = number(value)?,
         "uncommitted-bytes-max" => config.uncommitted_bytes_max = number(value)?,
         "write-ticks-max" => config.write_ticks_max = number(value)?,
-        _ => {}
+        _ => return Ok(false),
     }
-    Ok(())
+    Ok(true)
 }
 
 fn read_mode(value: &str) -> Result<ReadMode, Stop> {
@@ -264,13 +279,7 @@ fn each(
 }
 
 fn propose(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
-    let [_, Arg { key: data, values }] = &directive.args[..] else {
-        return Err(Fatal::new("propose takes a node and its data").into());
-    };
-    if !values.is_empty() {
-        return Err(Fatal::new("data with = in it is no key").into());
-    }
-    let data = data.clone().into_bytes().into();
+    let data = directive.word(1)?.to_owned().into_bytes().into();
     let refused = server(env, directive)?.raw.propose(data);
     refused.map(drop).map_err(|_| dropped())
 }
@@ -284,7 +293,7 @@ fn propose_conf_change(env: &mut Env, directive: &Directive) -> Result<(), Stop>
     let id = directive.node(0)?;
     let mut v1 = false;
     let mut change = ConfChange::default();
-    for arg in &directive.args[1..] {
+    for arg in directive.read(|arg| !arg.is_bare()) {
         for value in &arg.values {
             match arg.key.as_str() {
                 "v1" => v1 = golang::parse_bool(value).map_err(Stop::Error)?,
@@ -397,11 +406,7 @@ fn stabilize(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
 }
 
 fn stabilize_at_level(env: &mut Env, directive: &Directive, ids: &[NodeId]) -> Result<(), Stop> {
-    for arg in directive.args.iter().filter(|arg| arg.key == "log-level") {
-        for value in &arg.values {
-            set_level(env, value)?;
-        }
-    }
+    directive.values("log-level").try_for_each(|level| set_level(env, level))?;
     env.stabilize(ids)
 }
 

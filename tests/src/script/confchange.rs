@@ -19,7 +19,7 @@ use raft::{Index, NodeId};
 
 use super::describe::progress_lines;
 use super::golang;
-use super::grammar::{Arg, Directive};
+use super::grammar::Directive;
 use super::limits::Work;
 use super::suite::Fatal;
 
@@ -63,7 +63,10 @@ impl Changer {
         let changed = match directive.command.as_str() {
             "simple" => self.membership.simple(&known),
             "enter-joint" => {
-                let auto_leave = auto_leave(&directive.args)?;
+                let auto_leave = directive
+                    .value("autoleave")
+                    .map_or(Ok(false), golang::parse_bool)
+                    .map_err(Fatal::new)?;
                 self.membership.enter_joint(auto_leave, &known)
             }
             "leave-joint" if changes.is_empty() => self.membership.leave_joint(),
@@ -71,14 +74,6 @@ impl Changer {
             _ => return Ok(Err("unknown command".to_owned())),
         };
         Ok(changed.map_err(|e| e.to_string()))
-    }
-}
-
-fn auto_leave(args: &[Arg]) -> Result<bool, Fatal> {
-    match args.iter().find(|arg| arg.key == "autoleave").map(|arg| arg.values.as_slice()) {
-        None => Ok(false),
-        Some([value]) => golang::parse_bool(value).map_err(Fatal::new),
-        Some(_) => Err(Fatal::new("autoleave has one value")),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::grammar::Directive;
+use super::grammar::{Arg, Directive};
 use super::suite::Fatal;
 use crate::record::words::list;
 
@@ -34,7 +34,7 @@ impl Cuts {
             return Ok(format!("Messages from n{from} to n{to} {fate}"));
         }
 
-        let names = directive.args.iter().filter(|arg| arg.is_bare() || arg.key != "region");
+        let names = directive.read(Arg::is_bare);
         let mut side = names.map(|arg| resolve(&arg.key)).collect::<Result<Vec<_>, _>>()?;
         let others = match directive.command.as_str() {
             "partition" => servers.iter().copied().filter(|id| !side.contains(id)).collect(),

@@ -12,6 +12,7 @@
 //! The entire file is parsed before running any commands. Arguments stay in order and may be
 //! repeated, because some commands depend on it.
 
+use std::cell::Cell;
 use std::fmt;
 use std::ops::Range;
 
@@ -48,6 +49,8 @@ pub(crate) struct Arg {
     pub(crate) key: String,
     /// Empty without `=`, whereas `key=` and `key=()` have a single empty string.
     pub(crate) values: Vec<String>,
+    /// The command has used all of it.
+    pub(super) is_read: Cell<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -287,7 +290,7 @@ fn parse_line(line: &str) -> Result<(String, Vec<Arg>), String> {
     let mut args = Vec::new();
     loop {
         rest = rest.trim();
-        if rest.is_empty() {
+        if rest.is_empty() || rest.starts_with("# ") {
             return Ok((command.to_owned(), args));
         }
         let column = line.len() - rest.len() + 1;
@@ -305,7 +308,7 @@ fn parse_line(line: &str) -> Result<(String, Vec<Arg>), String> {
                 (vec![value.to_owned()], after)
             }
         };
-        args.push(Arg { key: key.to_owned(), values });
+        args.push(Arg { key: key.to_owned(), values, is_read: Cell::new(false) });
     }
 }
 
@@ -369,7 +372,7 @@ mod tests {
         let commands: Vec<_> =
             script.directives.iter().map(|d| (d.line, d.command.as_str())).collect();
         assert_eq!(commands, [(4, "foo"), (10, "bar")]);
-        assert_eq!(script.directives[0].args, [Arg { key: "1".into(), values: vec![] }]);
+        assert_eq!(args("  foo 1  # x=(2"), [arg("1", &[])]);
     }
 
     #[test]

@@ -13,8 +13,6 @@
 //! some senders. Messages that a server or its storage threads send to the server itself don't
 //! cross the network, so they always arrive, and only once.
 
-use raft::NodeId;
-
 use super::args::{node, number};
 use super::describe::MessageType;
 use super::env::{DeliveryFilter, Env, Recipient, Stop};
@@ -24,7 +22,7 @@ use super::suite::Fatal;
 
 pub(super) fn deliver_msgs(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let mut recipients: Vec<Recipient> = Vec::new();
-    for arg in &directive.args {
+    for arg in directive.read(|arg| arg.is_bare() || arg.key == "drop") {
         if arg.is_bare() {
             recipients.push(Recipient { id: node(&arg.key)?, dropped: false });
         }
@@ -71,20 +69,12 @@ fn say_if_none(env: &mut Env, count: usize) {
 
 fn filter(directive: &Directive) -> Result<DeliveryFilter, Stop> {
     let mut filter = DeliveryFilter::default();
-    for arg in &directive.args {
-        for value in &arg.values {
-            match arg.key.as_str() {
-                "type" => {
-                    let unknown = || Fatal::new(format!("unknown message type {value}"));
-                    filter.kind = Some(MessageType::named(value).ok_or_else(unknown)?);
-                }
-                "from" => {
-                    let id: NodeId = node(value)?;
-                    filter.from.get_or_insert_default().push(id);
-                }
-                _ => {}
-            }
-        }
+    if let Ok(name) = directive.value("type") {
+        let unknown = || Fatal::new(format!("unknown message type {name}"));
+        filter.kind = Some(MessageType::named(name).ok_or_else(unknown)?);
+    }
+    for value in directive.values("from") {
+        filter.from.get_or_insert_default().push(node(value)?);
     }
     Ok(filter)
 }

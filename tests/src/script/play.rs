@@ -1,7 +1,8 @@
 //! Interactive scripts.
 //!
-//! Scripts are deterministic, so the entire script is simply run again for each new command. A
-//! command that fails has no effect, and isn't added to the script.
+//! Scripts are deterministic, so the entire script is simply run again for each new command. An
+//! invalid command has no effect, and isn't added to the script. One that violates safety is, and
+//! later commands can only look at the result.
 
 use super::Options;
 use super::grammar::{SEPARATOR, Script};
@@ -17,6 +18,8 @@ pub struct Play {
     rest: Vec<String>,
     /// What to type instead of an unknown command.
     advice: Option<String>,
+    /// The last command has violated safety.
+    is_violated: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,13 +65,27 @@ impl Play {
     }
 
     fn add(&mut self, block: &str) -> Result<PlayReply, String> {
-        let text = self.text_and_gap() + block;
         let mut runner = Runner::new(Options::default(), None);
+        if self.is_violated {
+            runner.run(&self.text, 0);
+            let directive = parse_checked(block).map_err(|e| e.reason)?.directives.pop();
+            let output = runner.run_caught(&directive.ok_or("there is no command")?);
+            return output
+                .map(|output| PlayReply { output, diff: None })
+                .map_err(|e| e.to_string());
+        }
+
+        let text = self.text_and_gap() + block;
         let outcome = runner.run(&text, 0);
         self.advice = runner.advice().map(str::to_owned);
 
+        self.is_violated = runner.is_violated;
         let diff = match outcome.first {
             None => None,
+            Some(first) if runner.is_violated => {
+                self.text = outcome.rewritten.unwrap_or(text);
+                return Err(first.what);
+            }
             Some(first) if first.diff.is_none() => return Err(first.what),
             Some(first) => first.diff,
         };
@@ -87,5 +104,26 @@ impl Play {
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::run_text;
+
+    #[test]
+    fn the_command_that_violates_safety_stays_in_effect() {
+        let mut play = Play::default();
+        let alone = ["add-nodes 1 voters=(1) index=10", "add-nodes 1 voters=(2) index=10"];
+        for command in alone.into_iter().chain(["campaign 1", "stabilize", "campaign 2"]) {
+            play.run(command).unwrap();
+        }
+        assert!(play.run("stabilize 2").unwrap_err().contains("both lead"));
+
+        assert_eq!(play.run("state").unwrap().matches("leader").count(), 2);
+        assert!(play.run("campaign 1").unwrap_err().contains("has ended"));
+        let saved = run_text(play.text(), &Options::default());
+        assert!(saved.first.unwrap().what.contains("both lead"));
     }
 }

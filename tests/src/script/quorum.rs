@@ -70,7 +70,7 @@ fn mismatched(ids: &[NodeId], values: &[u64]) -> String {
 impl Case {
     fn parse(directive: &Directive) -> Result<Case, Fatal> {
         let mut case = Case::default();
-        for arg in &directive.args {
+        for arg in directive.read(|_| true) {
             match arg.key.as_str() {
                 "cfg" => {
                     for value in &arg.values {

@@ -91,11 +91,21 @@ pub(crate) struct Runner {
     line: usize,
     commands: usize,
     advice: Option<String>,
+    /// A violation has ended the script.
+    pub(super) is_violated: bool,
 }
 
 impl Runner {
     pub(crate) fn new(options: Options, recorder: Option<Recorder>) -> Runner {
-        Runner { options, recorder, suite: None, line: 0, commands: 0, advice: None }
+        Runner {
+            options,
+            recorder,
+            suite: None,
+            line: 0,
+            commands: 0,
+            advice: None,
+            is_violated: false,
+        }
     }
 
     /// Returns the advice for the first command whose output was just `unknown command`, as in etcd.
@@ -131,8 +141,16 @@ impl Runner {
         let mut outputs = Vec::new();
         let mut output_bytes = 0;
         let is_from_etcd = text.contains("Msg");
+        // Its runner ignores further arguments, and its scripts must pass as they are.
+        let is_recorded_by_etcd = script.directives.iter().any(|it| it.expected.contains(" Msg"));
         for (position, directive) in script.directives.iter().enumerate() {
-            let ran = self.run_caught(directive);
+            let ran = self.run_caught(directive).and_then(|output| {
+                if is_recorded_by_etcd {
+                    Ok(output)
+                } else {
+                    directive.check_read().map(|()| output)
+                }
+            });
             output_bytes += ran.as_ref().map_or(0, String::len);
             match limits::OUTPUT_BYTES.check(output_bytes).and(ran) {
                 Ok(actual) => {
@@ -146,6 +164,7 @@ impl Runner {
                     counts.into_iter().for_each(|mismatch| outcome.fail(mismatch));
                 }
                 Err(fatal) => {
+                    self.is_violated = fatal.is_violation;
                     outcome.fail(self.failure(directive, &fatal));
                     break;
                 }
@@ -158,15 +177,18 @@ impl Runner {
     }
 
     /// Runs a command. If there's a panic in the core, e.g. because of a violated invariant, only
-    /// this script ends. Its state won't be used again.
-    fn run_caught(&mut self, directive: &Directive) -> Result<String, Fatal> {
+    /// this script ends. From then on, commands can only look.
+    pub(super) fn run_caught(&mut self, directive: &Directive) -> Result<String, Fatal> {
         if directive.command == "help" {
             return Ok(self.vocabulary().help().to_owned());
         }
 
         let new = || Suite::of(directive, &self.options, self.recorder.clone());
         let suite = self.suite.get_or_insert_with(new);
-        let ran = catch_unwind(AssertUnwindSafe(|| suite.run(directive)));
+        let ran = catch_unwind(AssertUnwindSafe(|| match self.is_violated {
+            true => suite.look(directive),
+            false => suite.run(directive),
+        }));
         let output = ran.map_err(|panic| Fatal::violation(describe_panic(&*panic)))??;
 
         if output.trim_end() == "unknown command" && self.advice.is_none() {
@@ -264,12 +286,36 @@ mod tests {
             ("stabilize 1\n----\n", "stabilize: there is no node 1"),
             ("campaign\n----\n", "campaign: argument 1 is missing"),
             ("deliver-msgs 1 type=MsgFoo\n----\n", "deliver-msgs: unknown message type MsgFoo"),
+            ("stores 3 sead=7\n----\n", "stores: `sead=7` would have no effect"),
+            ("stores 3 seed=(1,2)\n----\n", "stores: `seed=(1,2)` would"),
+            ("add-nodes 1 prevot=true\n----\n", "add-nodes: `prevot=true` would"),
             ("add-nodes x\n----\n", "add-nodes: "),
             ("add-nodes 1000000000000\n----\n", "add-nodes: at most"),
         ];
         for (text, reason) in cases {
             let first = run(text).first.expect(text);
             assert!(first.what.starts_with(reason), "{text}: {}", first.what);
+        }
+    }
+
+    #[test]
+    fn a_word_that_a_command_does_not_read_is_refused_unless_it_is_a_comment() {
+        let refusal = |line: &str| {
+            run(&format!("stores 3\n----\nok\n\n{line}\n----\nok\n")).first.map(|it| it.what)
+        };
+        for (line, word) in [
+            ("kill 2 3", "`3`"),
+            ("set 1 x hello world", "`world`"),
+            ("set 1 x a=b", "`a=b`"),
+            ("cut 1->2 1->3", "`1->3`"),
+            ("heal 1", "`1`"),
+            ("drop 1->2 typ=append", "`typ=append`"),
+            ("power-off 1 unsynced=keep", "unsynced=keep"),
+        ] {
+            assert!(refusal(line).is_some_and(|it| it.contains(word)), "{line}");
+        }
+        for line in ["kill 2 # and not 3", "kill 2 #3 stays", "partition 1 # a=(b"] {
+            assert_eq!(refusal(line), None);
         }
     }
 

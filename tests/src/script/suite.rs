@@ -12,6 +12,8 @@ use super::stores::StoreScript;
 use super::{commands, quorum, stores};
 use crate::record::Recorder;
 
+const LOOKING_COMMANDS: [&str; 6] =
+    ["members", "raft-log", "raft-state", "regions", "state", "status"];
 const QUORUM_COMMANDS: [&str; 2] = ["committed", "vote"];
 const CONF_CHANGE_COMMANDS: [&str; 3] = ["simple", "enter-joint", "leave-joint"];
 
@@ -84,6 +86,21 @@ impl Suite {
             Suite::Stores(_) => Vocabulary::Stores,
             Suite::Interaction(env) if !env.ids().is_empty() => Vocabulary::Core,
             Suite::Interaction(_) | Suite::Quorum(_) | Suite::ConfChange(_) => Vocabulary::Start,
+        }
+    }
+
+    /// Runs a command that only prints, after a violation has ended the script.
+    pub(super) fn look(&mut self, directive: &Directive) -> Result<String, Fatal> {
+        match self {
+            Suite::Interaction(env) if LOOKING_COMMANDS.contains(&&*directive.command) => {
+                commands::look(env, directive)
+            }
+            Suite::Stores(stores) if LOOKING_COMMANDS.contains(&&*directive.command) => {
+                stores.only_look(directive)
+            }
+            _ => Err(Fatal::new(
+                "the run has ended with a violation. `state` shows it, and `save` keeps it",
+            )),
         }
     }
 

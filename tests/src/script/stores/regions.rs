@@ -39,18 +39,18 @@ pub(super) fn place(
     cluster: &mut SimCluster,
     directive: &Directive,
 ) -> Result<(), Fatal> {
-    let to = directive.args.iter().find(|arg| arg.key == "to" && !arg.is_bare());
-    let Some(to) = to.filter(|_| directive.value("region").is_ok()) else {
+    let to = Vec::from_iter(directive.values("to"));
+    if to.is_empty() || directive.value("region").is_err() {
         return Err(Fatal::new(
             "name a region and all its stores, as in `move 1 region=2 to=(1,2,4)`",
         ));
-    };
+    }
     let region = named(cluster, directive)?;
     if region == RegionId::FIRST {
         return Err(Fatal::new("region 1 stays on every store. Split it, and move region 2"));
     }
 
-    let to = to.values.iter().map(|name| known(cluster, directive, name));
+    let to = to.iter().map(|name| known(cluster, directive, name));
     let mut to = to.collect::<Result<Vec<_>, _>>()?;
     to.sort_unstable();
     to.dedup();

@@ -10,3 +10,9 @@ pub use raftkv_check::time::{Time, ms};
 pub(crate) fn draw(rng: &mut fastrand::Rng, range: &Range<Time>) -> Time {
     if range.is_empty() { range.start } else { rng.u64(range.clone()) }
 }
+
+/// Formats a time for a report.
+#[cfg(feature = "sim")]
+pub(crate) fn span(time: Time) -> String {
+    format!("{} ms", time as f64 / 1000.0)
+}

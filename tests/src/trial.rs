@@ -98,7 +98,7 @@ where
         };
         report.answers += answers.map_err(|why| {
             let what = format!("seed {seed}: {why}");
-            TrialFailure(run.stores.explain(Failure::new(&what), RegionId::FIRST))
+            TrialFailure(run.stores.explain(Failure::new(&what), RegionId::FIRST).0)
         })?;
         report.seeds += 1;
         report.snapshots += run.stores.world().installed();
@@ -226,7 +226,8 @@ impl<S: TestedState> Drop for TrialRun<S> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let what = self.stores.last_events();
-            eprintln!("{}", self.stores.explain(Failure::new(&what), RegionId::FIRST));
+            let (report, _page) = self.stores.explain(Failure::new(&what), RegionId::FIRST);
+            eprintln!("{report}");
         }
     }
 }

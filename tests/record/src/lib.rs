@@ -242,10 +242,19 @@ impl Recorder {
 
     /// Records that the network loses a message.
     pub fn lost(&self, message: usize) {
+        self.lose(message, "");
+    }
+
+    /// Records that the receiver drops a message.
+    pub fn lost_because(&self, message: usize, why: &str) {
+        self.lose(message, &format!(": {why}"));
+    }
+
+    fn lose(&self, message: usize, why: &str) {
         let mut recording = self.recording.lock();
         let lost = recording.end(message);
         lost["lost"] = true.into();
-        let text = words::lost(lost);
+        let text = words::lost(lost) + why;
         let place = recording.place(message);
         let region = recording.region_of(message);
         recording.push_in(region, None, &text, json!({ "message": place }));

@@ -124,6 +124,18 @@ impl {
 }
 }
 
+/// # Slow disks
+impl Cluster {
+    /// From now on, each sync of a store takes this much longer. A `delay` of 0 ends that, but
+    /// [`Self::heal`] doesn't. Only for a simulation.
+    #[track_caller]
+    pub fn slow_disk(&mut self, store: StoreId, delay: Time) {
+        self.check_store(store);
+        assert!(self.back.is_simulated(), "only a simulated disk can be slowed down");
+        self.back.slow_disk(store, delay);
+    }
+}
+
 impl_for_both! {
 /// # Stores and leaders
 impl {
@@ -314,21 +326,27 @@ impl {
     #[track_caller]
     pub(super) fn give_up_in(&mut self, region: RegionId, awaited: &str, since: Time, why: &str) -> ! {
         let what = format!("waiting for {awaited}: not within {} ms{why}", self.patience.must / 1000);
-        self.is_explained = true;
-        panic!("{}", self.back.explain(Failure { what: &what, waited_since: Some(since) }, region))
+        self.fail_in(region, Failure { what: &what, waited_since: Some(since) })
     }
 
     #[track_caller]
     pub(super) fn fail(&mut self, failure: Failure<'_>) -> ! {
+        self.fail_in(self.region(), failure)
+    }
+
+    #[track_caller]
+    fn fail_in(&mut self, region: RegionId, failure: Failure<'_>) -> ! {
         self.is_explained = true;
-        panic!("{}", self.back.explain(failure, self.region()))
+        let (report, _page) = self.back.explain(failure, region);
+        panic!("{report}")
     }
 
     /// Explains a panic of the test itself, or else fails it with the result of `judge`.
     pub(super) fn end(&mut self, judge: impl FnOnce(&mut Self) -> Result<(), String>) {
         if std::thread::panicking() {
             if !self.is_explained {
-                eprintln!("{}", self.back.explain(Failure::new(""), self.region()));
+                let (report, _page) = self.back.explain(Failure::new(""), self.region());
+                eprintln!("{report}");
             }
         } else if let Err(why) = judge(self) {
             let what = format!("at the end of the test at {}: {why}", self.created_at);

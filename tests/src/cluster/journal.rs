@@ -4,22 +4,29 @@
 //! journal of its inputs. Together with the seed, they determine the run. Each step also has the
 //! hash of the run after it, so a page never shows something that didn't happen.
 
+use std::fs;
+use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftstore::StoreId;
 use raftstore::codec::message::PeerMessage;
-use serde_json::Value;
 
 use super::report::Failure;
 use crate::filter::{MessageFilter, Passage};
-use crate::page::{PAGE_BYTES_MAX, page_within, save, test_name};
+use crate::page::{PAGE_BYTES_MAX, save, test_name};
 use crate::record::Recorder;
 use crate::sim::{SimFailure, SimOptions, SimWorld, Subject, Time};
 
 /// A page shows this many election timeouts of a wait that has failed. The rest is more of the same.
 const SHOWN_TIMEOUTS: u64 = 10;
+
+/// A page shows at most this many events of the simulator, since recording one is slow.
+const SHOWN_EVENTS: u64 = 20_000;
+
+/// A run with more events takes seconds to repeat.
+const LONG_RUN_EVENTS: u64 = 500_000;
 
 /// Simulated stores.
 pub(super) trait Simulation {
@@ -32,6 +39,10 @@ pub(super) trait Simulation {
 
     /// Returns a hash of all that has happened so far.
     fn run_hash(&self) -> u64;
+
+    fn record_from_now(&mut self, recorder: &Recorder) {
+        self.simulated_world().record_from_now(recorder);
+    }
 }
 
 /// The inputs of a simulation.
@@ -48,6 +59,22 @@ enum Step<B> {
         until: Time,
         count: u64,
     },
+}
+
+impl<B> Step<B> {
+    fn events(&self) -> u64 {
+        if let Step::Events { count, .. } = self { *count } else { 0 }
+    }
+}
+
+/// Writes a page when it is dropped, so that a panic can print its report first.
+#[derive(Default)]
+pub(crate) struct PendingPage<'a>(Option<Box<dyn FnOnce() + 'a>>);
+
+impl Drop for PendingPage<'_> {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(|write| write());
+    }
 }
 
 impl<B: Simulation> Journal<B> {
@@ -73,79 +100,109 @@ impl<B: Simulation> Journal<B> {
         }
     }
 
-    /// Writes the page of a failed run. Returns two lines: the seed, and where the page is.
-    pub(super) fn conclude(&self, world: &SimWorld<B::Subject>, failure: Failure<'_>) -> String {
-        let options = world.options();
-        let what = &failure.headline();
-        let (page, note) = match &options.recorder {
-            Some(recorder) => {
-                recorder.violated(what);
-                (crate::page::page(&[data(recorder, options)], false), String::new())
+    /// Returns the page of a failed run, and two lines: the seed, and where the page will be.
+    pub(super) fn conclude<'a>(
+        &'a self,
+        world: &SimWorld<B::Subject>,
+        failure: Failure<'_>,
+    ) -> (String, PendingPage<'a>) {
+        let (options, now) = (world.options().clone(), world.now() / 1000);
+        let run = format!("seed {}, at {now} ms of simulated time\npage: ", options.seed);
+        let path = match save("This page is being made.", &test_name(), options.seed) {
+            Ok(path) => path,
+            Err(why) => {
+                return (format!("{run}it can't be written: {why}"), PendingPage::default());
             }
-            None => self.page(options, what, failure.waited_since),
         };
 
-        let place = match save(&page, &test_name(), options.seed) {
-            Ok(path) => format!("{}{note}", path.display()),
-            Err(why) => format!("it can't be written: {why}"),
+        let run = format!("{run}{}", path.display());
+        let (what, waited_since) = (failure.headline(), failure.waited_since);
+        let write = move || {
+            let page = match &options.recorder {
+                Some(recorder) => page(recorder, &options, &what),
+                None => self.page(&options, &what, waited_since),
+            };
+            if let Err(why) = fs::write(&path, page) {
+                eprintln!("{} can't be written: {why}", path.display());
+            }
         };
-        let (seed, now) = (options.seed, world.now() / 1000);
-        format!("seed {seed}, at {now} ms of simulated time\npage: {place}")
+        (run, PendingPage(Some(Box::new(write))))
     }
 
-    /// Returns the page, and a note if it doesn't show the run up to the failure.
-    fn page(
-        &self,
-        options: &SimOptions,
-        what: &str,
-        waited_since: Option<Time>,
-    ) -> (String, String) {
+    /// Repeats the run, and returns a page with as much of its end as fits.
+    fn page(&self, options: &SimOptions, what: &str, waited_since: Option<Time>) -> String {
         let shown = SHOWN_TIMEOUTS * u64::from(options.election_ticks) * options.tick;
         let end = waited_since.map_or(Time::MAX, |since| since + shown);
         let is_shown = |(step, _): &&(Step<B>, u64)| !matches!(step, Step::Events { until, .. } if *until > end);
         let wanted = self.steps.iter().take_while(is_shown).count();
-        let (same, parted_at) = self.replay(options.clone(), wanted);
+        let events = |steps: usize| self.steps[..steps].iter().map(|it| it.0.events()).sum::<u64>();
+        if events(wanted) > LONG_RUN_EVENTS {
+            // Cargo holds back all other output of a test until it ends.
+            _ = writeln!(io::stderr(), "{} has failed, and makes its page: {what}", test_name());
+        }
 
-        let page = page_within(PAGE_BYTES_MAX, |recorder| {
-            self.replay(SimOptions { recorder: Some(recorder.clone()), ..options.clone() }, same);
-            if same < wanted {
-                recorder.note("The rest of the run can't be repeated, and is not shown");
+        let (mut steps, mut shown) = (wanted, SHOWN_EVENTS.min(events(wanted)));
+        loop {
+            let recorder = Recorder::default();
+            let same = self.replay(options, steps, events(steps).saturating_sub(shown), &recorder);
+            if same < steps {
+                steps = same;
+                continue;
+            }
+
+            if steps < wanted {
+                let note =
+                    "The rest of the run can't be repeated. `SimOptions::recorder` records all";
+                eprintln!("{note}");
+                recorder.note(note);
             } else if wanted < self.steps.len() {
                 recorder.note("The rest of the wait is not shown");
             }
-            recorder.violated(what);
-            data(recorder, options)
-        });
-        let note = format!(
-            " (only up to {} ms, since the rest can't be repeated; `SimOptions::recorder` records all)",
-            parted_at / 1000
-        );
-        (page, if same < wanted { note } else { String::new() })
+            let page = page(&recorder, options, what);
+            if page.len() < PAGE_BYTES_MAX || shown == 0 {
+                return page;
+            }
+            shown = shown * (PAGE_BYTES_MAX * 4 / 5) as u64 / page.len() as u64;
+        }
     }
 
-    /// Repeats at most `steps` steps. Returns how many had the same effect as in the test, and the
-    /// time after those.
-    fn replay(&self, options: SimOptions, steps: usize) -> (usize, Time) {
-        let Ok(mut sim) = (self.create)(options) else { return (0, 0) };
-        let mut now = 0;
-        for (done, (step, hash)) in self.steps[..steps].iter().enumerate() {
+    /// Repeats at most `steps` steps, and records all but the first `skipped` events. Returns how
+    /// many steps had the same effect as in the test.
+    fn replay(
+        &self,
+        options: &SimOptions,
+        steps: usize,
+        skipped: u64,
+        recorder: &Recorder,
+    ) -> usize {
+        let from_start = (skipped == 0).then(|| recorder.clone());
+        let options = SimOptions { recorder: from_start, ..options.clone() };
+        let Ok(mut sim) = (self.create)(options) else { return 0 };
+
+        let mut events = 0;
+        let is_same = |(step, hash): &&(Step<B>, u64)| {
             // This may run while a test unwinds, where a second panic would abort the process.
             let taken = catch_unwind(AssertUnwindSafe(|| match step {
                 Step::Input(input) => input(&mut sim),
-                Step::Events { until, count } => (0..*count).for_each(|_| sim.next_event(*until)),
+                Step::Events { until, count } => (0..*count).for_each(|_| {
+                    sim.next_event(*until);
+                    events += 1;
+                    if events == skipped {
+                        sim.record_from_now(recorder);
+                    }
+                }),
             }));
-            if taken.is_err() || sim.run_hash() != *hash {
-                return (done, now);
-            }
-            now = sim.simulated_world().now();
-        }
-        (steps, now)
+            taken.is_ok() && sim.run_hash() == *hash
+        };
+        self.steps[..steps].iter().take_while(is_same).count()
     }
 }
 
-fn data(recorder: &Recorder, options: &SimOptions) -> Value {
+fn page(recorder: &Recorder, options: &SimOptions, what: &str) -> String {
+    recorder.violated(what);
     let title = format!("Seed {} of {}", options.seed, test_name());
-    recorder.data(&title, "# A test that has failed. Store 1 is n1, and so on.")
+    let data = recorder.data(&title, "# A test that has failed. Store 1 is n1, and so on.");
+    crate::page::page(&[data], false)
 }
 
 /// Returns the input that adds a filter.

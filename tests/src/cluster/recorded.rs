@@ -18,11 +18,12 @@ use raftstore::{Refusal, RegionId, StoreId};
 
 use super::forward::forward;
 use super::history::AttemptHistory;
-use super::journal::{self, Journal, Simulation};
+use super::journal::{self, Journal, PendingPage, Simulation};
 use super::report::{Failure, StoreSight, report};
 use super::{ClusterBackend, LogSight, SimCluster, StopMode};
 use crate::filter::MessageFilter;
-use crate::time::Time;
+use crate::sim::oracle::broken_region;
+use crate::time::{Time, span};
 
 /// A backend that records the calls to another one.
 pub(super) struct Recorded {
@@ -150,15 +151,31 @@ impl Recorded {
         });
     }
 
-    /// Returns the report of a failed test.
-    pub(super) fn explain(&mut self, failure: Failure<'_>, region: RegionId) -> String {
+    /// Returns the report of a failed test, and its page.
+    pub(super) fn explain(
+        &mut self,
+        failure: Failure<'_>,
+        region: RegionId,
+    ) -> (String, PendingPage<'_>) {
+        let region = broken_region(failure.what).unwrap_or(region);
         let stores = self.last_sights.take().unwrap_or_else(|| self.sights(region));
         let obstacles = self.obstacles();
-        let run = match self.journal.as_ref().zip(self.back.sim_mut()) {
+        let (run, page) = match self.journal.as_ref().zip(self.back.sim_mut()) {
             Some((journal, sim)) => journal.conclude(sim.world(), failure),
-            None => self.describe().lines().last().unwrap_or_default().to_owned(),
+            None => {
+                let run = self.back.describe().lines().last().unwrap_or_default().to_owned();
+                (run, PendingPage::default())
+            }
         };
-        report(failure, &stores, obstacles, &run)
+        (report(failure, &stores, obstacles, &run), page)
+    }
+
+    pub(super) fn slow_disk(&mut self, store: StoreId, delay: Time) {
+        self.act(move |sim| {
+            let world = sim.world_mut();
+            world.slow_disk(store, delay);
+            world.note_fault(format!("Each sync of n{store} takes {} more", span(delay)));
+        });
     }
 
     /// Returns all stores in the `selected` region, and then the peers of the other used regions.

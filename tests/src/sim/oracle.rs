@@ -67,6 +67,12 @@ pub(crate) fn broken(rule: &str, region: RegionId, what: &str) -> String {
     format!("region {region} breaks a rule ({rule}): {what}")
 }
 
+/// Returns the region in a text that includes the result of [`broken`].
+pub(crate) fn broken_region(text: &str) -> Option<RegionId> {
+    let (before, _) = text.split_once(" breaks a rule (")?;
+    before.rsplit_once("region ")?.1.parse().ok().map(RegionId)
+}
+
 /// Checks that every later leader must have a committed entry. This asks the core who can elect, but
 /// never what it may commit, since that is under test.
 fn check_commit(

@@ -9,6 +9,7 @@ use std::{env, fs};
 use harness::cluster::Patience;
 use harness::filter::{Delay, Drop, Lossy, MessageKind, Which};
 use harness::generic::Generic;
+use harness::page::PAGE_BYTES_MAX;
 use harness::record::Recorder;
 use harness::{Cluster, Op, RegionId, SimOptions, StoreId, ms};
 
@@ -48,7 +49,7 @@ impl Failed {
     /// The page must have these texts, and go up to the failure.
     #[track_caller]
     pub(crate) fn shows(&self, parts: &[&str]) {
-        assert!(!self.report.contains("only up to"), "{}", self.report);
+        assert!(!self.page.contains("can't be repeated"), "{}", self.report);
         for part in parts.iter().chain([&r#""violation":true"#]) {
             assert!(
                 self.page.contains(part),
@@ -161,7 +162,7 @@ fn every_wait_blames_the_test() {
     }
 }
 
-/// The report would say if the repetition had another trace.
+/// The page would say if the repetition had another trace.
 #[test]
 fn a_page_repeats_random_filters_splits_joins_and_crashes() {
     let mut cluster = Cluster::sim(3, 5);
@@ -196,9 +197,34 @@ fn a_page_ends_where_the_test_has_taken_over_unless_it_has_a_recorder() {
     };
 
     let partial = run(None);
-    partial.says(&["the disk of store 1 hangs", "only up to", "SimOptions::recorder"]);
+    partial.says(&["the disk of store 1 hangs"]);
+    assert!(partial.page.contains("can't be repeated. `SimOptions::recorder`"));
     assert!(partial.page.contains("set before v") && !partial.page.contains("n1: set after v"));
     run(Some(Recorder::default())).shows(&["set before v", "n1: set after v"]);
+}
+
+#[test]
+fn a_slow_disk_is_in_the_report_and_in_the_page() {
+    let mut cluster = Cluster::sim(1, 1);
+    cluster.must_put("k", "soon");
+    cluster.slow_disk(StoreId(1), ms(50));
+    let began = cluster.now();
+    cluster.must_put("k", "late");
+    assert!(cluster.now() - began >= ms(50));
+
+    fails(|| cluster.must_get("k", "soon"))
+        .says(&["each sync of store 1 takes 50 ms more"])
+        .shows(&["Each sync of n1 takes 50 ms more", "set k late"]);
+}
+
+#[test]
+fn a_long_run_has_a_page_of_its_end() {
+    let mut cluster = Cluster::sim(3, 1);
+    (0..2000).for_each(|n| cluster.must_put(format!("key-{n}"), "v"));
+
+    let failed = fails(|| cluster.must_get("key-0", "other"));
+    failed.shows(&["The run so far is not shown", "set key-1999 v"]);
+    assert!(!failed.page.contains("set key-1 v") && failed.page.len() < PAGE_BYTES_MAX);
 }
 
 #[test]

@@ -130,7 +130,8 @@ fn no_fault_excuses_an_error_of_load() {
 fn an_impossible_answer_fails_a_scenario_that_asserts_nothing() {
     let (report, _) = panic_of(|| _ = Scenario::<Counter>::new(3, 1).must_propose("lie"));
     let failed = Failed::of(report);
-    failed.says(&["cluster/scenario.rs:", "an answer cannot be true", "only up to"]);
+    failed.says(&["cluster/scenario.rs:", "an answer cannot be true"]);
+    assert!(failed.page.contains("can't be repeated"));
     assert!(failed.page.contains(": lie"), "the request is shown");
 }
 

@@ -60,7 +60,7 @@ pub(super) struct StateClients<S: TestedState> {
     woken: Arc<Mutex<Vec<Ticket>>>,
     /// The positions in the history of the commands that have an answer.
     answered: Vec<usize>,
-    recorder: Option<Recorder>,
+    pub(super) recorder: Option<Recorder>,
 }
 
 impl<S: TestedState> StateClients<S> {

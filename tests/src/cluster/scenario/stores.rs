@@ -15,10 +15,11 @@ use super::answers::{StateEvent, judge, last};
 use super::clients::{StateClients, StateRequest};
 use super::compared::Compared;
 use super::ordered::{NOTICES, Notice, Ordered};
-use crate::cluster::journal::{self, Journal, Simulation};
+use crate::cluster::journal::{self, Journal, PendingPage, Simulation};
 use crate::cluster::report::{Failure, LAST_EVENTS, report};
 use crate::cluster::{StopMode, Ticket};
 use crate::filter::MessageFilter;
+use crate::record::Recorder;
 use crate::sim::{SimFailure, SimOptions, SimWorld, Time};
 
 /// For the linearizability checker.
@@ -116,12 +117,16 @@ impl<S: TestedState> StateStores<S> {
         format!("{LAST_EVENTS}\n{}", last(&self.clients.history))
     }
 
-    /// Returns the report of a failed test.
-    pub(crate) fn explain(&self, failure: Failure<'_>, region: RegionId) -> String {
+    /// Returns the report of a failed test, and its page.
+    pub(crate) fn explain(
+        &self,
+        failure: Failure<'_>,
+        region: RegionId,
+    ) -> (String, PendingPage<'_>) {
         let sight = |id| (id, self.world.is_running(id), self.status(id, region));
         let stores: Vec<_> = self.world.stores().into_iter().map(sight).collect();
-        let run = self.journal.conclude(&self.world, failure);
-        report(failure, &stores, self.world.obstacles(), &run)
+        let (run, page) = self.journal.conclude(&self.world, failure);
+        (report(failure, &stores, self.world.obstacles(), &run), page)
     }
 
     // ---- Doing ----
@@ -252,6 +257,11 @@ impl<S: TestedState> Simulation for StateStores<S> {
     }
 
     /// The trace lacks the answers, and those of a faulty state may differ in each run.
+    fn record_from_now(&mut self, recorder: &Recorder) {
+        self.clients.recorder = Some(recorder.clone());
+        self.world.record_from_now(recorder);
+    }
+
     fn run_hash(&self) -> u64 {
         self.world.trace().hash() ^ self.clients.answers.finish()
     }

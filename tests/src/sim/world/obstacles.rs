@@ -7,6 +7,7 @@ use raftstore::{RegionId, StoreId};
 use super::SimWorld;
 use crate::filter::name_stores;
 use crate::sim::Subject;
+use crate::time::span;
 
 impl<S: Subject> SimWorld<S> {
     /// Returns what keeps the running stores from working: faults of the network, of machines and
@@ -19,6 +20,13 @@ impl<S: Subject> SimWorld<S> {
             }
             if host.hangs_until > self.now {
                 found.push(format!("the disk of store {} hangs", host.id));
+            }
+            if host.sync_delay > 0 {
+                found.push(format!(
+                    "each sync of store {} takes {} more",
+                    host.id,
+                    span(host.sync_delay)
+                ));
             }
         }
 

@@ -77,9 +77,13 @@ impl<S: Subject> SimWorld<S> {
         }
 
         while let Some(process) = &mut self.hosts[at(id)].process
-            && let Some((input, trigger)) = process.inbox.pop_front()
+            && let Some((input, mut trigger)) = process.inbox.pop_front()
         {
-            match process.state.step(&mut process.store, input) {
+            let refused = process.store.counters().messages_refused;
+            let taken = process.state.step(&mut process.store, input);
+            let is_refused = process.store.counters().messages_refused > refused;
+            let refusal = is_refused.then(|| process.store.last_refusal());
+            match taken {
                 Taken::Reports { have_stores_changed: true } => {
                     process.stores_changed();
                     let claim = process.claim.clone();
@@ -94,6 +98,9 @@ impl<S: Subject> SimWorld<S> {
                     process.state.begin_stop(&mut process.store, self.now, process.has_service);
                 }
                 _ => {}
+            }
+            if let Some(why) = refusal {
+                self.record_drop(mem::replace(&mut trigger, Trigger::Command), why);
             }
             self.check(id, trigger)?;
             if self.process(id).is_some_and(|process| process.state.is_round_full()) {

@@ -82,6 +82,25 @@ fn name(store: StoreId) -> NodeId {
 }
 
 impl<S: Subject> SimWorld<S> {
+    /// Begins to record in the middle of a run.
+    pub(crate) fn record_from_now(&mut self, recorder: &Recorder) {
+        self.options.recorder = Some(recorder.clone());
+        let obstacles = self.obstacles().into_iter().map(|it| format!("; {it}"));
+        self.record_network(&format!(
+            "The run so far is not shown{}",
+            String::from_iter(obstacles)
+        ));
+        self.stores().into_iter().for_each(|store| self.record(store, Trigger::Command));
+    }
+
+    /// Records that a store has dropped a message.
+    pub(super) fn record_drop(&self, input: Trigger, why: &str) {
+        if let (Trigger::Message(number), Some(recorder)) = (input, &self.options.recorder) {
+            recorder.set_time(self.now);
+            recorder.lost_because(number, why);
+        }
+    }
+
     /// Records all changes on a store since the last call.
     pub(super) fn record(&self, id: StoreId, input: Trigger) {
         let Some(recorder) = &self.options.recorder else { return };

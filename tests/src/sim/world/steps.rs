@@ -82,7 +82,13 @@ impl<S: Subject> SimWorld<S> {
         trigger: Trigger,
     ) -> Result<(), SimFailure> {
         if !self.hears(id, from)? {
-            self.record(id, trigger);
+            let runs = self.process(from.id).is_some_and(|it| it.claim.start() == from.start);
+            let why = match runs {
+                true => "the receiver doesn't accept a connection with its sender",
+                false => "the process that sent it has ended, and so has its connection",
+            };
+            self.record_drop(trigger, why);
+            self.record(id, Trigger::Command);
             return Ok(());
         }
         let from = from.id;

@@ -301,7 +301,7 @@ impl Replay<'_> {
 /// Checks that a store can apply an entry, and restart with it.
 fn check(entry: &Entry, region: RegionId) -> Result<(), String> {
     match Content::decode(entry, region).map_err(|why| why.to_string())? {
-        Content::Application(command) => KvMachine::check_proposal(&command),
+        Content::Application(command) => KvMachine::check_proposal(&command, raftstore::VERSION),
         _ => Ok(()),
     }
 }

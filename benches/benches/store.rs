@@ -10,7 +10,7 @@
 //! shows the latency, and larger numbers show the throughput. Each is measured on all routes.
 //! The log's default route is also measured with a network's delay, where `rtt` is the round trip in
 //! milliseconds, and on the other disks of `BENCH_DISKS`. `benches/README.md` explains those, and
-//! the floor and the limit after each result.
+//! the floor and the limit after each result. `BENCH_STORES` and `BENCH_ROUND_TRIPS` choose other clusters.
 //!
 //! `store/regions` writes random keys through the router and the storage engine, in a cluster with
 //! one region and in one that has split into 100. There, `mset` and `transfer` span two regions.
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use benches::cells::noise;
 use benches::cost::Cost;
-use benches::delay::RoundTrip;
+use benches::delay::{Followers, RoundTrip};
 use benches::disks::Disks;
 use benches::scratch::Scratch;
 use benches::self_timed;
@@ -61,16 +61,44 @@ pub(crate) fn disks(dir: &Path) -> Vec<(Disks, Vec<WriteRoute>)> {
     })
 }
 
+/// Returns the clusters for `disks`, as the environment may choose them.
+fn chosen_clusters(disks: &Disks) -> Result<Vec<Followers>, String> {
+    let mut all = match std::env::var("BENCH_ROUND_TRIPS") {
+        Ok(list) => list.split(',').map(str::parse).collect::<Result<_, _>>()?,
+        Err(_) => usual_clusters(disks),
+    };
+    if let Ok(text) = std::env::var("BENCH_STORES") {
+        let stores = text.parse().map_err(|_| format!("{text:?} is not a number"))?;
+        all = all.into_iter().map(|it| it.for_stores(stores)).collect::<Result<_, _>>()?;
+    }
+    Ok(all)
+}
+
+pub(crate) fn usual_clusters(disks: &Disks) -> Vec<Followers> {
+    let round_trips = if *disks == Disks::Shared { &ROUND_TRIPS[..] } else { &ROUND_TRIPS[1..2] };
+    round_trips.iter().map(|&round_trip| round_trip.into()).collect()
+}
+
 /// Returns the cost of each benchmark that has run, by its id.
 pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Cost> {
-    commit_over(c, 0.0)
+    commit_over(c, 0.0, |disks| {
+        chosen_clusters(disks).unwrap_or_else(|why| {
+            eprintln!("error: BENCH_STORES or BENCH_ROUND_TRIPS: {why}");
+            std::process::exit(2)
+        })
+    })
 }
 
 /// Like [`commit`], but each sample covers at least this share of the time between two compactions,
 /// or with a database, between two checkpoints.
-pub(crate) fn commit_over(c: &mut Criterion, share: f64) -> BTreeMap<String, Cost> {
+pub(crate) fn commit_over(
+    c: &mut Criterion,
+    share: f64,
+    clusters: fn(&Disks) -> Vec<Followers>,
+) -> BTreeMap<String, Cost> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    let disks = disks(dir);
+    let disks = disks(dir).into_iter().map(|(disks, routes)| (clusters(&disks), disks, routes));
+    let disks: Vec<_> = disks.collect();
     let mut costs = commit_on(c, "log/commit", Rung::Log, dir, &disks, share);
     costs.extend(commit_on(c, "kv/commit", Rung::KeyValue, dir, &disks, share));
     costs.extend(commit_on(c, "store/commit", Rung::LogOneByOne, dir, &disks, share));
@@ -82,14 +110,12 @@ fn commit_on(
     name: &str,
     rung: Rung,
     dir: &Path,
-    disks: &[(Disks, Vec<WriteRoute>)],
+    disks: &[(Vec<Followers>, Disks, Vec<WriteRoute>)],
     share: f64,
 ) -> BTreeMap<String, Cost> {
     let mut group = c.benchmark_group(name);
-    let settings = disks.iter().flat_map(|(disks, routes)| {
-        let round_trips =
-            if *disks == Disks::Shared { &ROUND_TRIPS[..] } else { &ROUND_TRIPS[1..2] };
-        round_trips.iter().map(move |&round_trip| (disks, routes, round_trip))
+    let settings = disks.iter().flat_map(|(clusters, disks, routes)| {
+        clusters.iter().map(move |followers| (disks, routes, followers))
     });
 
     let mut costs = BTreeMap::new();
@@ -98,15 +124,22 @@ fn commit_on(
         // Samples of equal length. Short ones would miss checkpoints and compactions.
         group.sampling_mode(SamplingMode::Flat);
     }
-    for (disks, routes, round_trip) in settings {
-        if rung == Rung::KeyValue && round_trip != RoundTrip::ZERO {
+    for (disks, routes, followers) in settings {
+        let is_plain = *followers == RoundTrip::ZERO.into();
+        if rung == Rung::KeyValue && !is_plain {
             continue;
         }
 
-        let start =
-            |route| WarmStores::start(rung, dir, disks, route, round_trip, noise(PAYLOAD, 1));
-        let suffix = round_trip.suffix() + &disks.suffix();
-        let routes = if round_trip == RoundTrip::ZERO { &routes[..] } else { &routes[..1] };
+        let start = |route| {
+            WarmStores::start(rung, dir, disks, route, followers.clone(), noise(PAYLOAD, 1))
+        };
+        let size = if followers.stores() == 3 {
+            String::new()
+        } else {
+            format!("/n{}", followers.stores())
+        };
+        let suffix = size + &followers.suffix() + &disks.suffix();
+        let routes = if is_plain { &routes[..] } else { &routes[..1] };
         // One cluster at a time, or its checkpoint would disturb the next one.
         for &route in routes {
             let mut stores = None;

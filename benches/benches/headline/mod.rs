@@ -77,6 +77,11 @@ pub fn run() -> Result<(), Box<dyn Error>> {
     let disks = store::disks(dir);
     let ids = selection(&disks);
     let names: Vec<_> = ids.iter().map(|id| id.join("/")).collect();
+    if std::env::args().any(|argument| argument == "--list") {
+        names.iter().for_each(|name| println!("{name}: benchmark"));
+        return Ok(());
+    }
+
     let home = home();
     // An earlier run's results must not end up in the table.
     for id in &ids {
@@ -96,8 +101,11 @@ pub fn run() -> Result<(), Box<dyn Error>> {
     core::commit(&mut criterion);
     // Whoever sets a time may want it to be shorter than a cycle of the background work.
     let has_time = std::env::args().any(|argument| argument.starts_with("--measurement-time"));
-    let costs =
-        store::commit_over(&mut criterion, if has_time { 0.0 } else { 1.0 / SAMPLES as f64 });
+    let costs = store::commit_over(
+        &mut criterion,
+        if has_time { 0.0 } else { 1.0 / SAMPLES as f64 },
+        store::usual_clusters,
+    );
 
     let mut rows = Vec::new();
     for (id, name) in ids.iter().zip(names) {

@@ -110,7 +110,7 @@ pub fn run_e2e(subjects: Vec<Subject>, opts: &Opts) {
     let plan = Plan {
         dir: opts.dir(),
         disks: opts.text("disk", "shared").split(',').map(|it| it.parse().unwrap()).collect(),
-        round_trips: opts.round_trips(),
+        followers: opts.round_trips().into_iter().map(Into::into).collect(),
         payloads: opts.list("payload", &[256]),
         loads: Load::list(&opts.list("clients", &[]), &opts.list("rate", &[])),
         in_passes: opts.has("pass"),

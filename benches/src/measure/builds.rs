@@ -1,25 +1,33 @@
 //! Builds the programs that are measured.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use serde_json::Value;
+
+use crate::measure::checkout::metadata;
 use crate::measure::options::FigureOptions;
-
-/// The target directory of the workspace.
-fn target() -> PathBuf {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target");
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(default, PathBuf::from)
-}
 
 /// Builds `raftkv`, and returns its path.
 pub(crate) fn build_server() -> Result<PathBuf, String> {
+    let mut cargo = cargo_in("..", &["build", "--release", "--package", "kv", "--bin", "raftkv"]);
+    built(&mut cargo).ok_or_else(|| "the server does not build".to_owned())
+}
+
+/// Returns a command of Cargo for the workspace in `dir`, relative to `benches`.
+fn cargo_in(dir: &str, arguments: &[&str]) -> Command {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir).join("Cargo.toml");
     let mut cargo = Command::new("cargo");
-    cargo.args(["build", "--release", "--package", "kv", "--bin", "raftkv"]);
-    cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
-    if !cargo.status().is_ok_and(|status| status.success()) {
-        return Err("the server does not build".to_owned());
-    }
-    Ok(target().join("release/raftkv"))
+    cargo.args(arguments).arg("--manifest-path").arg(manifest);
+    cargo
+}
+
+/// Runs a build of a single program, and returns where Cargo says that it is.
+fn built(cargo: &mut Command) -> Option<PathBuf> {
+    cargo.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
+    let output = cargo.output().ok().filter(|output| output.status.success())?;
+    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    messages.flatten().find_map(|message| message["executable"].as_str().map(PathBuf::from))
 }
 
 /// Returns the program of the other implementation. Builds it, unless the options name one.
@@ -28,17 +36,14 @@ pub(super) fn peers_program(feature: &str, options: &FigureOptions) -> Result<Pa
         return Ok(program.clone());
     }
 
-    let target = target().join("peers");
-    let mut cargo = Command::new("cargo");
     // This is the profile of `cargo figures`, so a setting for either profile reaches both sides.
-    cargo.args(["build", "--profile", "bench", "--locked"]);
+    let mut cargo = cargo_in("peers", &["build", "--profile", "bench", "--locked"]);
     cargo.args(["--no-default-features", "--features", feature]);
-    cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/peers/Cargo.toml"));
-    cargo.arg("--target-dir").arg(&target);
+    let ours = metadata(Command::new("cargo").current_dir(env!("CARGO_MANIFEST_DIR")))?;
+    let target = ours["target_directory"].as_str().ok_or("Cargo names no target directory")?;
+    cargo.arg("--target-dir").arg(Path::new(target).join("peers"));
+
     eprintln!("building the other side, which takes some minutes the first time");
-    match cargo.status() {
-        Ok(status) if status.success() => Ok(target.join("release/peers")),
-        Ok(_) => Err("benches/peers does not build; raft-engine needs a C compiler".to_owned()),
-        Err(error) => Err(format!("cargo: {error}")),
-    }
+    let why = "benches/peers does not build; raft-engine needs a C compiler";
+    built(&mut cargo).ok_or_else(|| why.to_owned())
 }

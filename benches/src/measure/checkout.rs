@@ -207,7 +207,7 @@ fn cargo() -> Command {
     Command::new(env::var_os("CARGO").unwrap_or("cargo".into()))
 }
 
-fn metadata(cargo: &mut Command) -> Result<Value, String> {
+pub(super) fn metadata(cargo: &mut Command) -> Result<Value, String> {
     let metadata = output(cargo.args(["metadata", "--no-deps", "--format-version=1"]))?;
     serde_json::from_str(&metadata).map_err(|error| error.to_string())
 }

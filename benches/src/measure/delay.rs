@@ -66,6 +66,75 @@ impl fmt::Display for RoundTrip {
     }
 }
 
+/// The round trip between the leader and each follower, and thus the size of a cluster. Written as
+/// `1:20:20:20`. A single round trip stands for three stores.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Followers(Vec<RoundTrip>);
+
+impl Followers {
+    const STORES_MAX: usize = 9;
+
+    /// Returns the round trips, beginning with that of store 2.
+    #[must_use]
+    pub fn round_trips(&self) -> &[RoundTrip] {
+        &self.0
+    }
+
+    /// Returns the number of stores, including the leader.
+    #[must_use]
+    pub fn stores(&self) -> usize {
+        self.0.len() + 1
+    }
+
+    /// Repeats a single round trip for a cluster of this size. A list must already have it.
+    pub fn for_stores(self, stores: usize) -> Result<Followers, String> {
+        match self.0[..] {
+            _ if !(2..=Followers::STORES_MAX).contains(&stores) => {
+                Err(format!("expected 2 to {} stores", Followers::STORES_MAX))
+            }
+            [one, other] if one == other => Ok(Followers(vec![one; stores - 1])),
+            _ if self.stores() == stores => Ok(self),
+            _ => Err(format!(
+                "the round trips {self} are for {} stores, not {stores}",
+                self.stores()
+            )),
+        }
+    }
+
+    /// Returns the end of a cell's name, such as `/rtt1:20`. It is empty without a delay.
+    #[must_use]
+    pub fn suffix(&self) -> String {
+        let is_uniform = self.0.iter().all(|it| *it == self.0[0]);
+        if is_uniform { self.0[0].suffix() } else { format!("/rtt{self}") }
+    }
+}
+
+impl From<RoundTrip> for Followers {
+    fn from(round_trip: RoundTrip) -> Followers {
+        Followers(vec![round_trip; 2])
+    }
+}
+
+impl FromStr for Followers {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Followers, String> {
+        match text.split(':').map(str::parse).collect::<Result<Vec<RoundTrip>, _>>()? {
+            all if all.len() == 1 => Ok(all[0].into()),
+            all => Followers(all.clone()).for_stores(all.len() + 1),
+        }
+    }
+}
+
+impl fmt::Display for Followers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0[..] {
+            [one, other] if one == other => one.fmt(f),
+            _ => f.write_str(&Vec::from_iter(self.0.iter().map(ToString::to_string)).join(":")),
+        }
+    }
+}
+
 /// A queue that delivers each message half a round trip after it was sent. Its thread ends when
 /// all clones are dropped and the queue is empty.
 pub struct DelayLine<M> {
@@ -147,6 +216,17 @@ mod tests {
     #[test]
     fn there_is_no_line_without_a_delay() {
         assert!(DelayLine::start(RoundTrip::ZERO, |()| {}).is_none());
+    }
+
+    #[test]
+    fn followers_have_one_round_trip_or_one_each() {
+        let named =
+            |text: &str, stores| Ok(text.parse::<Followers>()?.for_stores(stores)?.suffix());
+        assert_eq!(named("0.5", 7), Ok::<_, String>("/rtt0.5".to_owned()));
+        assert_eq!(named("1:20:20:20", 5), Ok("/rtt1:20:20:20".to_owned()));
+        for (text, stores) in [("1:20:20:20", 3), ("1:", 3), ("1", 1), ("1", 10)] {
+            assert!(named(text, stores).is_err(), "{text} for {stores}");
+        }
     }
 
     #[test]

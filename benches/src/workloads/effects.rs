@@ -18,8 +18,10 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
         }
         "wal" | "floor" => "rounds secs filter dir no-range",
         "recovery" => "rounds filter dir no-range mib",
-        "e2e" => "rounds secs filter payload clients rate round-trip disk against chart baseline",
-        "stages" => "secs payload clients rate round-trip disk pass chart",
+        "e2e" => {
+            "rounds secs filter payload clients rate round-trip stores disk against chart baseline"
+        }
+        "stages" => "secs payload clients rate round-trip stores disk pass chart",
         "catchup" => "rounds secs filter dir no-range payload clients keys behind limit-mib",
         "regions" => "filter dir quick",
         "scripts" => "rounds secs filter dir clients program",

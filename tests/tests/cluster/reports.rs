@@ -9,8 +9,8 @@ use std::{env, fs};
 use harness::cluster::Patience;
 use harness::filter::{Delay, Drop, Lossy, MessageKind, Which};
 use harness::generic::Generic;
-use harness::page::PAGE_BYTES_MAX;
 use harness::record::Recorder;
+use harness::record::page::PAGE_BYTES_MAX;
 use harness::{Cluster, Op, RegionId, SimOptions, StoreId, ms};
 
 thread_local! {

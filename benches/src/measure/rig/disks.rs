@@ -1,4 +1,4 @@
-//! The disks of three stores: a shared one, three real ones, or a model of three.
+//! The disks of a cluster: a shared one, three real ones, or a model of one for each store.
 //!
 //! The model keeps its files in a tmpfs, and sleeps after each sync. No store waits for another's
 //! sync, and a large sync takes as long as a small one. A sleep ends a little late, so `figures`
@@ -14,9 +14,9 @@ use std::{env, fmt, fs, mem, process, thread};
 
 use super::client::Client;
 use super::reading::{Reading, micros};
-use crate::measure::delay::RoundTrip;
+use crate::measure::delay::{Followers, RoundTrip};
 
-/// Where three stores keep their logs.
+/// Where the stores keep their logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Disks {
@@ -118,25 +118,37 @@ pub(crate) struct Site {
     /// A new one for each store.
     pub(crate) dirs: Vec<PathBuf>,
     pub(crate) model: Option<Arc<Model>>,
+    pub(crate) followers: Followers,
+    /// That of the nearest follower.
     pub(crate) round_trip: RoundTrip,
 }
 
 impl Site {
     /// Creates the directories, on the shared disk within `dir`.
-    pub(crate) fn create(dir: &Path, disks: &Disks, round_trip: RoundTrip) -> Result<Site, String> {
+    pub(crate) fn create(
+        dir: &Path,
+        disks: &Disks,
+        followers: impl Into<Followers>,
+    ) -> Result<Site, String> {
         let failed = |dir: &Path, error| format!("can't write to {}: {error}", dir.display());
 
-        let mut site = Site { dirs: Vec::new(), model: None, round_trip };
+        let followers = followers.into();
+        let round_trip = followers.round_trips().iter().min().copied().unwrap_or_default();
+        let stores = followers.stores();
+        let mut site = Site { dirs: Vec::new(), model: None, followers, round_trip };
         match disks {
             Disks::Shared => fs::create_dir_all(dir).map_err(|error| failed(dir, error))?,
             &Disks::Model(sync) => {
                 site.model = Some(Arc::new(Model { sync, slept: Mutex::default() }));
             }
-            Disks::Own(_) => {}
+            Disks::Own(_) if stores == 3 => {}
+            Disks::Own(_) => {
+                return Err(format!("{disks} are the disks of 3 stores, not {stores}"));
+            }
         }
-        for parent in disks.parents(dir) {
+        for parent in disks.parents(dir).iter().cycle().take(stores) {
             let own = parent.join(scratch_name());
-            fs::create_dir(&own).map_err(|error| failed(&parent, error))?;
+            fs::create_dir(&own).map_err(|error| failed(parent, error))?;
             site.dirs.push(own);
         }
         Ok(site)
@@ -202,7 +214,8 @@ mod tests {
         let mut client = Client::counted(1, 1);
         client.latencies.push(Duration::from_millis(latency_millis));
         let model = Some(Arc::new(model));
-        Site { dirs: Vec::new(), model, round_trip: RoundTrip::ZERO }.audit(&[client])
+        let round_trip = RoundTrip::ZERO;
+        Site { dirs: Vec::new(), model, followers: round_trip.into(), round_trip }.audit(&[client])
     }
 
     #[test]

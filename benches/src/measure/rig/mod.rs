@@ -1,4 +1,4 @@
-//! How a cluster of three stores is measured, whatever its implementation. `benches/peers` includes
+//! How a cluster of stores is measured, whatever its implementation. `benches/peers` includes
 //! this folder, so all sides of a comparison have the same client, disks and warm-up.
 
 pub(crate) mod client;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use self::client::{Client, Load};
 use self::disks::{Disks, Site};
 use self::reading::{Reading, micros};
-use crate::measure::delay::RoundTrip;
+use crate::measure::delay::Followers;
 use crate::measure::turn;
 
 /// The default length of a run. It has compactions and new segments, even with one write in flight.
@@ -23,7 +23,7 @@ pub(crate) const SECS: f64 = 5.0;
 pub(crate) type Trial = (String, Box<dyn FnMut() -> Vec<Reading>>);
 pub(crate) type Start = Box<dyn Fn(&Site) -> Box<dyn Cluster>>;
 
-/// Three running stores.
+/// Running stores.
 pub(crate) trait Cluster {
     /// Sends the client's writes to the leader, and returns the client when all are answered.
     fn serve(&mut self, client: Client, payload: &[u8]) -> Client;
@@ -51,7 +51,7 @@ pub(crate) struct Plan {
     /// The directory on the shared disk.
     pub(crate) dir: PathBuf,
     pub(crate) disks: Vec<Disks>,
-    pub(crate) round_trips: Vec<RoundTrip>,
+    pub(crate) followers: Vec<Followers>,
     pub(crate) payloads: Vec<usize>,
     pub(crate) loads: Vec<Load>,
     /// See [`Client::in_passes`].
@@ -67,7 +67,7 @@ pub(crate) struct Plan {
 struct Setup {
     subject: Rc<Subject>,
     disks: Disks,
-    round_trip: RoundTrip,
+    followers: Followers,
     payload: Vec<u8>,
 }
 
@@ -116,11 +116,11 @@ impl Plan {
         let subject = Rc::new(subject);
         let mut setups = Vec::new();
         for disks in self.disks.iter().filter(|it| subject.is_synced || **it == Disks::Shared) {
-            for &round_trip in &self.round_trips {
+            for followers in &self.followers {
                 for &bytes in &self.payloads {
                     let (subject, disks) = (Rc::clone(&subject), disks.clone());
-                    let payload = noise(bytes, 17);
-                    setups.push(Rc::new(Setup { subject, disks, round_trip, payload }));
+                    let (followers, payload) = (followers.clone(), noise(bytes, 17));
+                    setups.push(Rc::new(Setup { subject, disks, followers, payload }));
                 }
             }
         }
@@ -130,10 +130,11 @@ impl Plan {
 
 impl Setup {
     fn name(&self, load: Load, in_passes: bool, logs: Logs) -> String {
-        let place = self.round_trip.suffix() + &self.disks.suffix();
+        let place = self.followers.suffix() + &self.disks.suffix();
         let client = if in_passes { "/pass" } else { "" };
         let age = if logs == Logs::New { "/new" } else { "" };
-        format!("e2e/{}/n3/p{}/{load}{place}{client}{age}", self.subject.name, self.payload.len())
+        let (name, stores) = (self.subject.name, self.followers.stores());
+        format!("e2e/{name}/n{stores}/p{}/{load}{place}{client}{age}", self.payload.len())
     }
 }
 
@@ -146,7 +147,7 @@ impl Rig {
 
         let Rig { plan, running } = self;
         let running = running.get_or_insert_with(|| {
-            let site = Site::create(&plan.dir, &setup.disks, setup.round_trip);
+            let site = Site::create(&plan.dir, &setup.disks, setup.followers.clone());
             let site = site.expect("the directories are writable");
             // A side may measure the limits of the disk as it starts.
             let cluster = turn::alone(|| (setup.subject.start)(&site));

@@ -10,7 +10,7 @@ use raftstore::disk::WriteRoute;
 use raftstore::store::StoreConfig;
 
 use crate::measure::cpu::cpu_time;
-use crate::measure::delay::RoundTrip;
+use crate::measure::delay::Followers;
 use crate::measure::rig::client::{Client, Load};
 use crate::measure::rig::disks::{Disks, Site};
 use crate::measure::rig::reading::{Reading, micros};
@@ -29,8 +29,8 @@ pub(super) struct Contender {
 
 impl Contender {
     pub(super) fn start(site: &Site, open: OpenDisk, is_synced: bool) -> Contender {
-        let limits = if is_synced { Limits::measure(site) } else { Limits::of(site.round_trip) };
-        let stores = Stores::start_in(&site.dirs, open, site.round_trip, site.model.as_ref());
+        let limits = if is_synced { Limits::measure(site) } else { Limits::of(&site.followers) };
+        let stores = Stores::start_on(site, open);
         Contender { stores, limits }
     }
 }
@@ -60,7 +60,7 @@ pub enum Rung {
     Log,
     /// The same, with a client that wakes the loop for each write.
     LogOneByOne,
-    /// The log, the keys and their checkpoints. It has no model of disks or of a network.
+    /// The log, the keys and their checkpoints. It has three stores, and no model of disks or of a network.
     KeyValue,
 }
 
@@ -78,7 +78,7 @@ impl Rung {
     }
 }
 
-/// Three stores that reuse their logs, for criterion.
+/// Stores that reuse their logs, for criterion.
 pub struct WarmStores {
     rung: Rung,
     cluster: Box<dyn Cluster>,
@@ -97,18 +97,19 @@ impl WarmStores {
         dir: &Path,
         disks: &Disks,
         route: WriteRoute,
-        round_trip: RoundTrip,
+        followers: impl Into<Followers>,
         payload: Vec<u8>,
     ) -> WarmStores {
-        let site = Site::create(dir, disks, round_trip).expect("the directories are writable");
+        let site = Site::create(dir, disks, followers).expect("each store has a directory");
         // `cargo compare` shows no limits, and starts many clusters.
-        let limits = if turn::is_side() { Limits::of(round_trip) } else { Limits::measure(&site) };
+        let limits =
+            if turn::is_side() { Limits::of(&site.followers) } else { Limits::measure(&site) };
 
         let open = directory_opener(route);
         let cluster: Box<dyn Cluster> = if rung == Rung::KeyValue {
             Box::new(KvStores::start(&site, open, payload.len()))
         } else {
-            let mut stores = Stores::start_in(&site.dirs, open, round_trip, site.model.as_ref());
+            let mut stores = Stores::start_on(&site, open);
             warm_up(&mut stores, Some(&site), payload.len());
             Box::new(stores)
         };

@@ -1,4 +1,4 @@
-//! `e2e`: three stores in one process, each with its own log. A single client thread keeps a
+//! `e2e`: stores in one process, each with its own log. A single client thread keeps a
 //! constant number of writes in flight, or starts them at a fixed rate, and measures how long it
 //! takes until each is applied.
 //!
@@ -39,17 +39,17 @@ pub fn try_run(options: &FigureOptions) -> Result<(), String> {
     if options.against.is_some() || options.chart.is_some() || options.baseline.is_some() {
         println!("{}", against::compare(options.against, options)?);
     } else {
-        run(options);
+        run(options)?;
     }
     Ok(())
 }
 
 /// Runs the measurement for each disk, round trip and load.
-pub fn run(options: &FigureOptions) {
+fn run(options: &FigureOptions) -> Result<(), String> {
     let plan = Plan {
         dir: options.dir.clone(),
         disks: options.disk.clone(),
-        round_trips: options.round_trips(),
+        followers: options.followers()?,
         payloads: options.payloads(&[256]),
         loads: Load::list(&options.clients(&[]), &options.rate),
         in_passes: options.pass,
@@ -66,6 +66,7 @@ pub fn run(options: &FigureOptions) {
         Cell::new(name, move || measure().into_iter().map(convert).collect())
     });
     cells::run(cells.collect(), options.rounds(5), options);
+    Ok(())
 }
 
 fn subject((name, open): (&'static str, OpenDisk)) -> Subject {

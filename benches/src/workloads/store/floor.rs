@@ -18,10 +18,12 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
+use raft::NodeId;
+use raft::quorum::Majority;
 use raftstore::disk::{Disk, LogFile, WriteRoute, open_dir};
 
 use crate::measure::cells::{self, Cell, Figure, Latencies};
-use crate::measure::delay::RoundTrip;
+use crate::measure::delay::{Followers, RoundTrip};
 use crate::measure::options::FigureOptions;
 use crate::measure::rig::client::Load;
 use crate::measure::rig::disks::{Model, Site};
@@ -96,21 +98,28 @@ pub fn commit(dir: &Path, round_trip: RoundTrip) -> Duration {
 pub(super) struct Limits {
     /// The least time of a commit.
     pub(super) floor: Duration,
-    /// For each store, while all three write.
+    /// For each store, while all of them write.
     bytes_per_s: f64,
 }
 
 impl Limits {
-    /// Returns the limits of the network alone.
-    pub(super) fn of(round_trip: RoundTrip) -> Limits {
-        Limits { floor: round_trip.duration(), bytes_per_s: f64::INFINITY }
+    /// Returns the limits of the network alone. The core says how many followers a commit needs.
+    pub(super) fn of(followers: &Followers) -> Limits {
+        let voters: Majority = (1..=followers.stores() as u64).filter_map(NodeId::new).collect();
+        let time =
+            |id: NodeId| (id.get() as usize).checked_sub(2).map(|at| followers.round_trips()[at]);
+        let mut times: Vec<_> = voters.voters().iter().map(|id| time(*id)).collect();
+        times.sort_unstable();
+        let floor =
+            times.into_iter().find(|it| voters.committed(|id| (time(id) <= *it).into()) > 0);
+        Limits { floor: floor.flatten().unwrap_or_default().duration(), bytes_per_s: f64::INFINITY }
     }
 
     pub(super) fn measure(site: &Site) -> Limits {
-        let mut limits = Limits::of(site.round_trip);
-        // A commit needs the faster of the two followers.
-        let sync = |store: usize| sync_time(&site.dirs[store], site.model.as_ref());
-        limits.floor += sync(1).min(sync(2));
+        let mut limits = Limits::of(&site.followers);
+        // With three disks, a commit needs the faster of the two followers.
+        let syncs = site.dirs[1..].iter().take(2).map(|dir| sync_time(dir, site.model.as_ref()));
+        limits.floor += syncs.min().unwrap_or_default();
         if site.model.is_none() {
             limits.bytes_per_s = bare_writers(site);
         }
@@ -127,7 +136,7 @@ impl Limits {
     }
 }
 
-/// Returns the bytes per second that each of three writers gets, with a sync for each MiB. The
+/// Returns the bytes per second that each store's writer gets, with a sync for each MiB. The
 /// fastest of a few passes over their files counts.
 fn bare_writers(site: &Site) -> f64 {
     const BYTES: usize = 8 << 20;
@@ -266,6 +275,12 @@ mod tests {
         assert!(two_reach(7, &reports));
         drop(done);
         assert!(!two_reach(8, &reports), "all writers are gone");
+    }
+
+    #[test]
+    fn the_floor_has_the_round_trip_that_completes_a_majority() {
+        let floor = |text: &str| Limits::of(&text.parse().unwrap()).floor.as_millis();
+        assert_eq!(["5", "9:2", "20:1:30:40", "1:1:20:20"].map(floor), [5, 2, 20, 1]);
     }
 
     #[test]

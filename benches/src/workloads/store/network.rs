@@ -1,5 +1,6 @@
-//! The in-process network of the stores, with a [`DelayLine`] in front of it.
+//! The in-process network of the stores, with a [`DelayLine`] for each round trip in front of it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -9,13 +10,16 @@ use raftstore::transport::local::Network;
 use raftstore::transport::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use raftstore::{Region, StoreId};
 
-use crate::measure::delay::{DelayLine, RoundTrip};
+use crate::measure::delay::{DelayLine, Followers, RoundTrip};
 
 /// A network that delays all packets. Snapshots pass at once.
 pub(super) struct DelayedNetwork {
     network: Network,
-    line: Option<DelayLine<InFlight>>,
+    lines: Lines,
 }
+
+/// For each store, its round trip to the leader, and the line that has it.
+type Lines = Vec<(RoundTrip, Option<DelayLine<InFlight>>)>;
 
 struct InFlight {
     sender: Arc<dyn PacketTransport>,
@@ -24,25 +28,35 @@ struct InFlight {
 }
 
 impl DelayedNetwork {
-    pub(super) fn new(round_trip: RoundTrip) -> DelayedNetwork {
+    pub(super) fn new(followers: &Followers) -> DelayedNetwork {
         // If the receiver is gone or overloaded, the packet is lost without notice.
         let deliver = |InFlight { sender, to, packet }| _ = sender.send(to, packet);
-        DelayedNetwork { network: Network::new(), line: DelayLine::start(round_trip, deliver) }
+        let mut started = BTreeMap::new();
+        let all = [RoundTrip::ZERO].iter().chain(followers.round_trips());
+        let lines = all.map(|&time| {
+            (time, started.entry(time).or_insert_with(|| DelayLine::start(time, deliver)).clone())
+        });
+        DelayedNetwork { network: Network::new(), lines: lines.collect() }
     }
 
     /// Returns the transport for a store. Without a delay, that is the network's own.
     pub(super) fn transport(&self, store: StoreId) -> Arc<dyn PacketTransport> {
         let inner = self.network.transport(store);
-        match self.line.clone() {
-            Some(line) => Arc::new(DelayedTransport { inner, line }),
-            None => inner,
+        if self.lines.iter().all(|(_, line)| line.is_none()) {
+            return inner;
         }
+
+        // A link has the longer round trip of its two ends.
+        let own = &self.lines[store.0 as usize - 1];
+        let lines = self.lines.iter().map(|it| if it.0 > own.0 { it } else { own });
+        Arc::new(DelayedTransport { inner, lines: lines.cloned().collect() })
     }
 }
 
 struct DelayedTransport {
     inner: Arc<dyn PacketTransport>,
-    line: DelayLine<InFlight>,
+    /// The link to each store.
+    lines: Lines,
 }
 
 impl PacketTransport for DelayedTransport {
@@ -55,7 +69,10 @@ impl PacketTransport for DelayedTransport {
     }
 
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {
-        self.line.send(InFlight { sender: Arc::clone(&self.inner), to, packet });
+        let (_, Some(line)) = &self.lines[to.0 as usize - 1] else {
+            return self.inner.send(to, packet);
+        };
+        line.send(InFlight { sender: Arc::clone(&self.inner), to, packet });
         Ok(())
     }
 

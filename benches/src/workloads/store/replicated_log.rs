@@ -1,4 +1,4 @@
-//! The replicated log: three stores in one process, whose state machine discards its commands.
+//! The replicated log: stores in one process, whose state machine discards its commands.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,10 +21,10 @@ use raftstore::{
 };
 
 use crate::measure::cells::Latencies;
-use crate::measure::delay::RoundTrip;
+use crate::measure::delay::{Followers, RoundTrip};
 use crate::measure::rig::Cluster;
 use crate::measure::rig::client::{Client, Leader, Load};
-use crate::measure::rig::disks::Model;
+use crate::measure::rig::disks::{Model, Site};
 use crate::workloads::store::model::slowed;
 use crate::workloads::store::network::DelayedNetwork;
 
@@ -126,7 +126,7 @@ impl Machine for Sink {
     }
 }
 
-/// Three running stores, the first of which is the leader, and a client.
+/// Running stores, the first of which is the leader, and a client.
 pub struct Stores {
     nodes: Vec<NodeHandle<Sink>>,
     next: u64,
@@ -138,7 +138,7 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Starts the stores with empty logs in `dir`.
+    /// Starts three stores with empty logs in `dir`.
     #[must_use]
     pub fn start(dir: &Path, open: OpenDisk) -> Stores {
         Stores::start_with_delay(dir, open, RoundTrip::ZERO)
@@ -149,20 +149,25 @@ impl Stores {
     #[must_use]
     pub fn start_with_delay(dir: &Path, open: OpenDisk, round_trip: RoundTrip) -> Stores {
         let dirs = STORES.map(|store| dir.join(format!("store{}", store.0)));
-        Stores::start_in(&dirs, open, round_trip, None)
+        Stores::start_in(&dirs, open, &round_trip.into(), None)
     }
 
-    /// Starts a store in each of three directories.
-    pub(super) fn start_in(
+    pub(super) fn start_on(site: &Site, open: OpenDisk) -> Stores {
+        Stores::start_in(&site.dirs, open, &site.followers, site.model.as_ref())
+    }
+
+    /// Starts a store in each directory.
+    fn start_in(
         dirs: &[PathBuf],
         open: OpenDisk,
-        round_trip: RoundTrip,
+        followers: &Followers,
         model: Option<&Arc<Model>>,
     ) -> Stores {
-        let network = DelayedNetwork::new(round_trip);
+        let network = DelayedNetwork::new(followers);
+        let stores: Vec<_> = (1..=dirs.len() as u64).map(StoreId).collect();
         let start = |(store, dir): (StoreId, &PathBuf)| {
             let disk = open(dir).expect("a directory can be made");
-            let directory = open_log(slowed(disk, model), store);
+            let directory = open_log(slowed(disk, model), store, &stores);
             let mut config = NodeConfig::new(StoreConfig::new(store));
             // All stores stop together, so none would take over.
             config.stop_timeout = Duration::ZERO;
@@ -170,7 +175,7 @@ impl Stores {
             let transport = network.transport(store);
             NodeHandle::open(config, machine, directory, transport).expect("an empty store starts")
         };
-        let nodes: Vec<_> = STORES.into_iter().zip(dirs).map(start).collect();
+        let nodes: Vec<_> = stores.iter().copied().zip(dirs).map(start).collect();
         let is_elected = elect_first(&Vec::from_iter(&nodes), Duration::from_secs(120));
         assert!(is_elected, "the first store is elected");
 
@@ -264,8 +269,8 @@ pub(super) fn assert_all_apply(node: &NodeHandle<impl Machine>, writes: u64) {
 }
 
 /// Creates the log of a new store.
-fn open_log(disk: Arc<dyn Disk>, store: StoreId) -> Directory {
-    let claim = Claim::new(disk, store, ClusterId(1), &STORES);
+fn open_log(disk: Arc<dyn Disk>, store: StoreId, stores: &[StoreId]) -> Directory {
+    let claim = Claim::new(disk, store, ClusterId(1), stores);
     let claim = claim.expect("a new directory");
     Directory::open(claim, WalOptions::default()).expect("an empty log opens")
 }
@@ -293,7 +298,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dirs = STORES.map(|store| dir.path().join(store.to_string()));
         let model = Arc::new(Model { sync: Duration::from_millis(60), slept: Mutex::default() });
-        let mut stores = Stores::start_in(&dirs, open_directory, RoundTrip::ZERO, Some(&model));
+        let mut stores =
+            Stores::start_in(&dirs, open_directory, &RoundTrip::ZERO.into(), Some(&model));
         stores.commit(1, &[7; 256], 1);
         assert_eq!(stores.answered, 1);
         stores.stop();
@@ -313,6 +319,17 @@ mod tests {
             assert!(elect_first(&nodes, Duration::from_secs(120)));
         }
         stores.stop();
+    }
+
+    #[test]
+    fn each_write_waits_for_one_of_three_far_followers() {
+        let dir = tempfile::tempdir().unwrap();
+        let followers: Followers = "0:20:20:20".parse().unwrap();
+        let site = Site::create(dir.path(), &crate::disks::Disks::Shared, followers).unwrap();
+        let mut stores = Stores::start_on(&site, open_directory);
+        assert!(stores.commit(1, &[7; 256], 3) >= Duration::from_millis(60));
+        assert_eq!(stores.nodes.len(), 5);
+        Box::new(stores).finish();
     }
 
     #[test]

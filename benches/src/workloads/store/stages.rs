@@ -24,10 +24,13 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
     routes_on(&options.dir, &options.disk)?;
 
     for disks in &options.disk {
-        for round_trip in options.round_trips() {
+        for followers in options.followers()? {
             for bytes in options.payloads(&[256]) {
-                let loads =
-                    measure(&Site::create(&options.dir, disks, round_trip)?, bytes, options)?;
+                let loads = measure(
+                    &Site::create(&options.dir, disks, followers.clone())?,
+                    bytes,
+                    options,
+                )?;
                 let place = match disks {
                     _ if are_in_memory(disks, &options.dir) => IN_MEMORY.to_owned(),
                     Disks::Shared => "one shared disk".to_owned(),
@@ -35,8 +38,7 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
                     Disks::Own(_) => "a disk each".to_owned(),
                 };
                 let setting = format!(
-                    "Replicated log with writes of {bytes} B; {place}; a simulated round trip of {} ms",
-                    micros(round_trip.duration()) / 1e3
+                    "Replicated log with writes of {bytes} B; {place}; a simulated round trip of {followers} ms"
                 );
 
                 print!("{}", table(&setting, &loads));
@@ -52,8 +54,7 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
 
 /// Runs all loads on one warm cluster.
 fn measure(site: &Site, bytes: usize, options: &FigureOptions) -> Result<Vec<Breakdown>, String> {
-    let mut stores =
-        Stores::start_in(&site.dirs, open_directory, site.round_trip, site.model.as_ref());
+    let mut stores = Stores::start_on(site, open_directory);
     warm_up(&mut stores, Some(site), bytes);
 
     let (payload, time) = (noise(bytes, 17), options.time(3.0));
@@ -117,8 +118,7 @@ mod tests {
         let (disks, round_trip) =
             (Disks::Model(Duration::from_millis(4)), RoundTrip::from_micros(8000));
         let site = Site::create(Path::new(""), &disks, round_trip).unwrap();
-        let mut stores =
-            Stores::start_in(&site.dirs, open_directory, round_trip, site.model.as_ref());
+        let mut stores = Stores::start_on(&site, open_directory);
 
         let before = stores.leader().metrics();
         let client = stores.serve(Client::counted(16, 64), b"x");

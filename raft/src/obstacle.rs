@@ -18,6 +18,9 @@ pub enum Obstacle {
     /// The server has started without members. It replicates and votes, but doesn't campaign until
     /// it [learns them, or restarts with them](crate#joining-and-restarting).
     MembersUnknown,
+    /// The server isn't among its own voters or learners, and has no leader although it has run for an
+    /// election timeout. A founder must list itself, and any other server must be added by the group.
+    NotAMember,
     /// The storage has failed to return the entry at `index`, or a snapshot in its place. The server
     /// retries after each tick, or if it was for a `follower`, when that answers a heartbeat.
     #[non_exhaustive]
@@ -39,6 +42,10 @@ impl fmt::Display for Obstacle {
             Obstacle::MembersUnknown => f.write_str(
                 "this server can't campaign, because it doesn't know the members; store them, \
                  e.g. with MemStorage::set_members, and restart it",
+            ),
+            Obstacle::NotAMember => f.write_str(
+                "this server isn't among its own voters or learners; a founder must list itself as \
+                 a member, and the leader must add any other server",
             ),
             Obstacle::ReadFailed { index, follower: None, error } => {
                 write!(f, "cannot read entry {index} to apply it: {error}")
@@ -135,6 +142,13 @@ impl Raft {
         let may_learn = server.log.applied == 0 && server.log.committed > 0;
         if !server.membership.is_known() && !may_learn {
             found.push(Obstacle::MembersUnknown);
+        }
+        // A joining server is no member either, but a leader soon adds it.
+        let has_waited = server.clock.now >= server.config.election_ticks.into();
+        let is_outside =
+            server.membership.is_known() && !server.membership.contains(server.config.id);
+        if is_outside && has_waited && self.soft_state().leader.is_none() {
+            found.push(Obstacle::NotAMember);
         }
         found.extend(server.log.blocked.obstacle(None, server.log.applying));
         if let Role::Leader(leader) = role {

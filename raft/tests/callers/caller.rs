@@ -236,6 +236,7 @@ impl Caller {
                     self.habits.has_own_members = false;
                     self.restart(history);
                 }
+                Obstacle::NotAMember => assert!(!self.raw.membership().contains(self.config.id)),
                 Obstacle::SnapshotNeeded { .. } => {
                     let snapshot = self.snapshot(history);
                     snapshot.into_iter().for_each(|it| self.disk.log.set_snapshot(it));

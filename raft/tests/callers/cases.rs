@@ -298,3 +298,14 @@ fn a_pre_vote_can_be_refused_before_the_first_term() {
     empty.take(founder.ask(pre_vote(2, 1, 1, (0, 0))).remove(0));
     assert_eq!(empty.raw.role(), RoleKind::Follower);
 }
+
+#[test]
+fn a_founder_that_only_lists_its_peers_is_told_so() {
+    let storage = raft::MemStorage::with_conf_state(raft::ConfState::of_voters([id(2), id(3)]));
+    let config = raft::Config::new(id(1));
+    let mut raw = raft::RawNode::new(config.clone(), Box::new(storage)).unwrap();
+    assert_eq!(raw.obstacles(), [], "it may be joining");
+
+    (0..config.election_ticks).for_each(|_| raw.tick());
+    assert_eq!(raw.obstacles(), [Obstacle::NotAMember]);
+}

@@ -1,18 +1,19 @@
 // The address says what the page shows, so the Back button returns to the previous run, and a link restores it:
 //   #story=stories/write&e12      #off=RULE      #script=stores+3%0Arun+1s&off=RULE&e12
 // With a time in milliseconds, as in `&t=950&e12`, it is in the moving view, and otherwise in Details.
-// There, `&inside=2` opens a server.
+// There, `&inside=2` opens a server, and `&paused=1` starts paused.
 // It is all in the fragment, which no server gets. Links with a query work too.
 
 // The current run, if it is one of `runs` and unchanged.
 let story;
 
-function addressOf(e) {
+function addressOf(e, keepsPause = false) {
   const parts = new URLSearchParams();
   if (!story) parts.set('script', asText(partsOfRun(run)));
   else if (runs.length > 1) parts.set('story', story.name ?? runs.indexOf(story));
   if (live && run.off) parts.set('off', run.off.name);
   if (isWatching && insideChoice !== undefined) parts.set('inside', insideChoice);
+  if (isWatching && keepsPause && isPaused) parts.set('paused', '1');
   if (isWatching) parts.set('t', instant / 1000);
   return `#${`${parts}`.replaceAll('%2F', '/')}${parts.size ? '&' : ''}e${e}`;
 }
@@ -42,6 +43,7 @@ async function openAddress() {
 
   if (MODULE && !isOpening) setView(address.has('t') || !namesRun && isFirstRule(run.off));
   if (MODULE) insideChoice = address.has('inside') ? +address.get('inside') : undefined;
+  if (MODULE && address.has('paused')) isPaused = true;
   const time = address.get('t') * 1000 || 0;
   show(event ? +event : isWatching ? events.findLastIndex((_, e) => timeAt(e) < time) : firstShown(), time);
 }
@@ -59,7 +61,8 @@ function openRunIn(address) {
 function startSharing() {
   $('share').onclick = () => {
     if (!run) return;
-    $('link').value = new URL(location.pathname + addressOf(position), location);
+    $('link').value = new URL(location.pathname + addressOf(position, true), location);
+    $('link').setCustomValidity('');
     $('copy').textContent = 'Copy';
     $('sharing').showModal();
     $('link').select();
@@ -68,8 +71,13 @@ function startSharing() {
     $('link').select();
     navigator.clipboard?.writeText($('link').value).then(() => { $('copy').textContent = 'Copied'; });
   };
+  $('link').oninput = () => $('link').setCustomValidity('');
   $('link-form').onsubmit = event => {
     event.preventDefault();
+    if (!/[?#&](e\d+$|(story|script|off)=)/.test($('link').value.trim())) {
+      $('link').setCustomValidity('This is no link to a run. To run a script, paste it into the editor.');
+      return void $('link').reportValidity();
+    }
     $('sharing').close();
     location.hash = $('link').value.trim().replace(/^[^?#]*[?#]/, '').replace('#', '&');
   };

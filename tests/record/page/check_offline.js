@@ -18,6 +18,8 @@ async function checkOffline() {
   await checkFigure8();
   await checkDeposedLeader();
   await checkLinks();
+  await checkSharing();
+  await checkOutputs();
   await checkSameAsNative();
   await checkSwitches();
 
@@ -137,6 +139,39 @@ async function checkLinks() {
   await clickOn('#running button');
   await stopped;
   expect($('wrong').textContent.includes('stopped') && run === before && !workers.length, 'Stop does not stop');
+}
+
+async function checkSharing() {
+  await openLink('#story=stories/write&e3');
+  $('view').focus();
+  $('view').dispatchEvent(new MouseEvent('click', { detail: 1 }));
+  await until(() => isWatching, 'a click does not change the view');
+  pause(false);
+  press(' ');
+  expect(isWatching && isPaused, 'after a click on Watch, the space bar does not pause');
+
+  await clickOn('#share');
+  const [link, before, address] = [$('link').value, run, location.hash];
+  $('link').value = 'stores 5 # no link';
+  await clickOn('#link-form button:last-child');
+  expect($('sharing').open && $('link').validationMessage && run === before && location.hash === address, 'a text that is no link replaces the run');
+  $('sharing').close();
+
+  pause(false);
+  await openLink(new URL(link).hash);
+  expect(isWatching && isPaused, 'a link that was shared while paused plays');
+}
+
+async function checkOutputs() {
+  const inFlight = ['stores 3', 'campaign 1', 'run 50ms', 'set 1 x 5', 'run 500us', 'power-off 1', 'start 1', 'run 20ms'];
+  await openLink(`#script=${encodeURIComponent(inFlight.join('\n'))}&e9999`);
+  expect(events.some(event => /from n1 to n2 is lost: the process that sent it has ended/.test(event.text)), 'a dropped message is not shown as lost');
+
+  for (const [line, printed] of [['state', 'n2@1 follower'], ['regions 2', 'n2 has region 1']]) {
+    await doNow(line);
+    expect($('reading').open && $('reading-text').textContent.includes(printed), `${line} prints: ${$('reading-text').textContent}`);
+    $('reading').close();
+  }
 }
 
 async function checkSameAsNative() {

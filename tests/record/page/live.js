@@ -64,8 +64,12 @@ async function doNow(line) {
   show(isWait || next < 0 ? last : next);
   revealEvent();
   rememberRun('pushState');
+  if (PRINTING.test(line)) showText(line, commandsIn(partsOf(run.outputs))[commandsIn(kept).length]?.output ?? '');
   return true;
 }
+
+// The commands whose only effect is their output.
+const PRINTING = /^(state|regions|members|status|raft-log|raft-state)\b/;
 
 async function showHelp() {
   const { outputs } = await execute(asFile(partsOf(`${isStores() ? 'stores' : 'add-nodes'} 1\nhelp`)));

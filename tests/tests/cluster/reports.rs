@@ -10,7 +10,6 @@ use harness::cluster::Patience;
 use harness::filter::{Delay, Drop, Lossy, MessageKind, Which};
 use harness::generic::Generic;
 use harness::record::Recorder;
-use harness::record::page::PAGE_BYTES_MAX;
 use harness::{Cluster, Op, RegionId, SimOptions, StoreId, ms};
 
 thread_local! {
@@ -212,7 +211,8 @@ fn a_slow_disk_is_in_the_report_and_in_the_page() {
     cluster.must_put("k", "late");
     assert!(cluster.now() - began >= ms(50));
 
-    fails(|| cluster.must_get("k", "soon"))
+    cluster.set_patience(Patience { must: ms(10), ..Default::default() });
+    fails(|| cluster.must_get_on(StoreId(1), "k", "soon"))
         .says(&["each sync of store 1 takes 50 ms more"])
         .shows(&["Each sync of n1 takes 50 ms more", "set k late"]);
 }
@@ -222,9 +222,10 @@ fn a_long_run_has_a_page_of_its_end() {
     let mut cluster = Cluster::sim(3, 1);
     (0..2000).for_each(|n| cluster.must_put(format!("key-{n}"), "v"));
 
-    let failed = fails(|| cluster.must_get("key-0", "other"));
+    cluster.set_patience(Patience { must: ms(10), ..Default::default() });
+    let failed = fails(|| cluster.must_get_on(StoreId(1), "key-0", "other"));
     failed.shows(&["The run so far is not shown", "set key-1999 v"]);
-    assert!(!failed.page.contains("set key-1 v") && failed.page.len() < PAGE_BYTES_MAX);
+    assert!(!failed.page.contains("set key-1 v") && failed.page.len() < 4 << 20);
 }
 
 #[test]

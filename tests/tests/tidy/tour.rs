@@ -110,7 +110,11 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
         "[a](README.md) [b](../disk.md#syncs) [c](../lab.html#off=x) [d](../../raft/log.rs#L5)";
     write("tour/README.md", "# Tour\n");
     write("tour/1-log.md", &format!("# 1. `Log<T>`\n{links} ![e](1-log.svg)\n"));
-    write("disk.md", "# Disk\n## Syncs\n[f](../README.md) [g](tour/1-log.md)\n");
+    let excerpt = "[log.rs, lines 9–10](../raft/log.rs#L9-L10)\n```rust\na\nb\n```";
+    write(
+        "disk.md",
+        &format!("# Disk\n## Syncs\n[f](../README.md) [g](tour/1-log.md)\n\n{excerpt}\n"),
+    );
     write("../README.md", "# Start\n[h](tests/course/stages/log.md)\n");
     assert_eq!(outdated().len(), 4);
     html::save(root).expect("a writable folder");
@@ -127,6 +131,8 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
         ("disk", r#"href="root-README.html">f"#),
         ("root-README", r#"href="../../course.html#log">h"#),
         ("disk", r#"href="1-log.html">g"#),
+        ("disk", "lines 9–10 (opens the whole file)</a>"),
+        ("disk", "<span class=\"numbers\">9\n10</span>"),
     ] {
         let page = fs::read_to_string(docs.join(format!("tour/html/{name}.html"))).expect(name);
         assert!(page.contains(part), "{name} lacks {part}");

@@ -29,6 +29,8 @@ pub struct Heading {
 pub fn render(text: &str, how: Headings, mut relocate: impl FnMut(&str) -> String) -> String {
     let mut anchors = headings(text).into_iter().map(|heading| heading.anchor);
     let mut is_rust = false;
+    // The lines of the excerpt that follows.
+    let mut excerpt = None;
 
     let events = parse(text).map(|mut event| {
         match &mut event {
@@ -45,7 +47,18 @@ pub fn render(text: &str, how: Headings, mut relocate: impl FnMut(&str) -> Strin
                 is_rust = language.starts_with("rust");
             }
             Event::End(TagEnd::CodeBlock) => is_rust = false,
-            Event::Text(code) if is_rust => return Event::Html(colours::rust(code).into()),
+            Event::Text(code) if is_rust => {
+                let code = colours::rust(code);
+                let Some(lines) = excerpt.take() else { return Event::Html(code.into()) };
+                return Event::Html(
+                    format!("<span class=\"numbers\">{lines}</span><span>{code}</span>").into(),
+                );
+            }
+            Event::Text(caption) if let Some(lines) = line_numbers(caption) => {
+                excerpt = Some(lines);
+                // From the disk, a browser can't go to a line.
+                *caption = format!("{caption} (opens the whole file)").into();
+            }
             _ => {}
         }
         event
@@ -54,6 +67,13 @@ pub fn render(text: &str, how: Headings, mut relocate: impl FnMut(&str) -> Strin
     let mut rendered = String::new();
     html::push_html(&mut rendered, events);
     rendered
+}
+
+/// Returns each number that a caption such as `log.rs, lines 5–9` stands for, on a line of its own.
+fn line_numbers(caption: &str) -> Option<String> {
+    let (first, last) = caption.split_once(".rs, lines ")?.1.split_once('–')?;
+    let lines = first.parse::<u32>().ok()?..=last.parse().ok()?;
+    Some(Vec::from_iter(lines.map(|line| line.to_string())).join("\n"))
 }
 
 /// Returns the headings of a text, in order.

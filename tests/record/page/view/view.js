@@ -152,7 +152,11 @@ function startView() {
   document.body.classList.add('loading');
   startInside();
   startStepping();
-  $('view').onclick = changeView;
+  $('view').onclick = ({ detail }) => {
+    // After a click with the mouse, the space bar should pause, and not repeat the click.
+    if (detail) $('view').blur();
+    return changeView();
+  };
   $('pause').onclick = () => pause(!isPaused);
   $('write').onclick = () => write();
   $('split').onclick = splitCluster;

@@ -93,6 +93,16 @@ fn steps(ops: &[Op], results: Option<&[OpResult]>, has_expiry: bool) -> Vec<Step
             (Op::Unwritten { dependent, .. }, Some(OpResult::Exists(false))) => {
                 skipped = *dependent;
             }
+            // The model skips by counting, so each dependent operation must remain a single step.
+            (
+                Op::Check { key, dependent, .. } | Op::Differs { key, dependent, .. },
+                Some(OpResult::Exists(false)),
+            ) => {
+                skipped = *dependent;
+                steps.push((op.clone(), Some(OpResult::Exists(false))));
+                let results = results.unwrap_or_default()[at + 1..].iter().take(skipped as usize);
+                steps.extend(results.map(|result| (Op::exists(key.clone()), Some(result.clone()))));
+            }
             (Op::Watch { token, .. }, Some(OpResult::Integer(_))) => {
                 steps.push((op.clone(), Some(OpResult::Integer(*token))));
             }

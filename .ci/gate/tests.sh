@@ -7,7 +7,7 @@ tests() {
     wait
     noting_skips 'NOT INSTALLED: .*' cargo test --quiet
     # These are no tests, since they fail once a reader has solved an exercise.
-    git apply --check raftstore/examples/ready_loop/{reads,members}.patch
+    git apply --check raftstore/examples/ready_loop/{reads,members}.patch tests/idea/flexible-quorums.patch
 }
 
 long_tests() {

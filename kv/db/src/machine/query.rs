@@ -2,7 +2,7 @@
 //!
 //! The store calls `confirmed` when it has applied the read index. That happens on the ready loop, or
 //! if the read has had to wait, on the thread that applies entries. A query's keys are then read in
-//! [`Lookup::execute`], and its [`Kind`] only decides on which thread:
+//! `Lookup::execute`, and its `Kind` only decides on which thread:
 //!
 //! | kind | runs on | because |
 //! |---|---|---|

@@ -3,12 +3,12 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`blocks`] | the format that all of these files share |
-//! | [`session`] | how a session is saved |
-//! | [`format1`] | reading the first format |
+//! | `session` | how a session is saved |
+//! | `format1` | reading the first format |
 //! | [`snapshot`] | one region's data, for another store or as a backup |
 //! | [`checkpoint`] | all data of a store in one file |
 //! | [`recovery`] | choosing the files to start from |
-//! | [`keeper`] | writing new checkpoints and deleting old ones |
+//! | `keeper` | writing new checkpoints and deleting old ones |
 
 pub mod blocks;
 pub mod checkpoint;

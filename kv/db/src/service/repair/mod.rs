@@ -3,8 +3,8 @@
 //! The operator's program repeats one step until it is done. Each step asks all survivors what they
 //! have, and gives the next orders. So any store can take over, and nothing goes on unattended.
 //!
-//! 1. Check that the named stores are silent, and that all others answer ([`veto`]).
-//! 2. Find the regions that can go on without harm ([`rehearsal`]). Each step does so again.
+//! 1. Check that the named stores are silent, and that all others answer (`veto`).
+//! 2. Find the regions that can go on without harm (`rehearsal`). Each step does so again.
 //! 3. Have every survivor fence the lost stores, and ask again.
 //! 4. Commit the tails of logs wherever that is safe (`raftstore/src/store/tail.rs`).
 //! 5. Repair the first region, or just take the stores out of its table.

@@ -83,11 +83,6 @@ pub fn run() -> Result<(), Box<dyn Error>> {
     }
 
     let home = home();
-    // An earlier run's results must not end up in the table.
-    for id in &ids {
-        let _ = fs::remove_dir_all(results_of(&home, id));
-    }
-
     let mut criterion = Criterion::default()
         .warm_up_time(Duration::from_millis(400))
         .measurement_time(Duration::from_millis(2500))
@@ -97,6 +92,12 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         .configure_from_args()
         .with_filter(format!("^({})$", names.join("|")))
         .without_plots();
+
+    // An earlier run's results must not end up in the table.
+    for id in &ids {
+        let _ = fs::remove_dir_all(results_of(&home, id));
+    }
+
     core::propose(&mut criterion);
     core::commit(&mut criterion);
     // Whoever sets a time may want it to be shorter than a cycle of the background work.

@@ -150,7 +150,9 @@ fn tell_seeds_of_panics(cuts: Cuts) {
 }
 
 fn again(seed: u64, cuts: &Cuts) -> String {
-    format!("again: cargo run --release -p tests --bin sim -- --seed {seed}{cuts}")
+    // The alias builds without real stores.
+    let sim = if cfg!(feature = "stores") { "run --release -p tests --bin sim --" } else { "sim" };
+    format!("again: cargo {sim} --seed {seed}{cuts}")
 }
 
 fn run(seed: u64, cuts: &Cuts) -> Result<SeedReport, Box<FailedSeed>> {
@@ -177,8 +179,7 @@ fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
     let (jobs, cuts) = (args.jobs.unwrap_or(cores).max(1), args.less.cuts());
     let next = AtomicU64::new(first);
     let failed = AtomicBool::new(false);
-    let results =
-        Mutex::new((Total { is_narrowed: cuts.stores.is_some(), ..Total::default() }, Vec::new()));
+    let results = Mutex::new((Total { stores: cuts.stores, ..Total::default() }, Vec::new()));
     let work = || {
         while !failed.load(Ordering::Relaxed)
             && args.budget.is_none_or(|budget| started.elapsed() < budget)
@@ -262,7 +263,11 @@ fn by_kind(found: &[FailedSeed]) -> Failures {
 fn tell_kinds(kinds: &Failures, cuts: &Cuts, out: &mut impl io::Write) -> io::Result<()> {
     for (kind, seeds) in kinds {
         writeln!(out, "FAILED {} of the seeds: {kind}", seeds.len())?;
-        seeds.iter().try_for_each(|seed| writeln!(out, "  {}", again(*seed, cuts)))?;
+        let mut seeds = seeds.iter();
+        seeds.by_ref().take(3).try_for_each(|seed| writeln!(out, "  {}", again(*seed, cuts)))?;
+        if seeds.len() > 0 {
+            writeln!(out, "  and the seeds {:?}", Vec::from_iter(seeds))?;
+        }
     }
     Ok(())
 }
@@ -399,8 +404,8 @@ const SEEDS_MIN: u64 = 500;
 /// Adds up all seeds that have passed.
 #[derive(Debug, Default)]
 struct Total {
-    /// Some faults are impossible in clusters of a single size.
-    is_narrowed: bool,
+    /// The size of all clusters, if it is fixed.
+    stores: Option<u64>,
     seeds: u64,
     region_seeds: u64,
     trouble_seeds: u64,
@@ -443,7 +448,8 @@ impl Total {
     fn floor(&self, kind: &str) -> u64 {
         let seeds = self.seeds - self.trouble_seeds - self.repair_seeds;
         match kind {
-            _ if self.is_narrowed => 0,
+            // Many faults need a minority that can fail.
+            _ if self.stores.is_some_and(|stores| stores < 3 || kind == "members changed") => 0,
             // A repair that refuses everything would do no harm either.
             "loss without a refusal" => (self.repair_seeds * 4 / 5).saturating_sub(15),
             _ if REPAIR_KINDS.contains(&kind) => self.repair_seeds / 50,

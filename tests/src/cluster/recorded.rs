@@ -174,7 +174,10 @@ impl Recorded {
         self.act(move |sim| {
             let world = sim.world_mut();
             world.slow_disk(store, delay);
-            world.note_fault(format!("Each sync of n{store} takes {} more", span(delay)));
+            match delay {
+                0 => world.note(format!("The disk of n{store} is no longer slow")),
+                _ => world.note_fault(format!("Each sync of n{store} takes {} more", span(delay))),
+            }
         });
     }
 

@@ -280,7 +280,9 @@ fn each(
 
 fn propose(env: &mut Env, directive: &Directive) -> Result<(), Stop> {
     let data = directive.word(1)?.to_owned().into_bytes().into();
-    let refused = server(env, directive)?.raw.propose(data);
+    let server = server(env, directive)?;
+    directive.check_read()?;
+    let refused = server.raw.propose(data);
     refused.map(drop).map_err(|_| dropped())
 }
 

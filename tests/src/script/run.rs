@@ -141,8 +141,9 @@ impl Runner {
         let mut outputs = Vec::new();
         let mut output_bytes = 0;
         let is_from_etcd = text.contains("Msg");
-        // Its runner ignores further arguments, and its scripts must pass as they are.
-        let is_recorded_by_etcd = script.directives.iter().any(|it| it.expected.contains(" Msg"));
+        // Only etcd's runner writes log lines. It ignores further arguments, and its scripts must pass.
+        let is_recorded_by_etcd =
+            script.directives.iter().any(|it| it.expected.lines().any(is_log));
         for (position, directive) in script.directives.iter().enumerate() {
             let ran = self.run_caught(directive).and_then(|output| {
                 if is_recorded_by_etcd {
@@ -234,13 +235,14 @@ fn compare(directive: &Directive, actual: &str) -> Option<ScriptFailure> {
     })
 }
 
+fn is_log(line: &str) -> bool {
+    ["DEBUG ", "INFO ", "WARN ", "ERROR ", "FATAL "]
+        .iter()
+        .any(|level| line.trim_start().starts_with(level))
+}
+
 /// Removes the log lines from an output.
 fn without_logs(output: &str) -> String {
-    let is_log = |line: &str| {
-        ["DEBUG ", "INFO ", "WARN ", "ERROR ", "FATAL "]
-            .iter()
-            .any(|level| line.trim_start().starts_with(level))
-    };
     let kept: String = output.split_inclusive('\n').filter(|line| !is_log(line)).collect();
     if kept.is_empty() { "ok\n".to_owned() } else { kept }
 }

@@ -8,7 +8,7 @@
 //! | 4 | a committed entry has the same term on every store | Log Matching | every event |
 //! | 5 | a committed entry never changes its term or content | State Machine Safety | every event and apply |
 //! | 6 | a new leader has every committed entry | Leader Completeness | every event |
-//! | 7 | the voters that lack a committed entry on their disks can't elect a leader | §5.3, T§10.2.1 | every event |
+//! | 7 | the voters that lack a committed entry on their disks can't elect a leader, and are a minority if any majority can | §5.3, T§10.2.1 | every event |
 //! | 8 | `compacted ≤ applied ≤ commit ≤ last` [^1] | | every event |
 //! | 9 | messages only promise durable data | P1; `shadow` | every message |
 //! | 10 | stores with the same applied index have the same state | State Machine Safety | every `state_every` indexes |
@@ -100,7 +100,7 @@ fn check_commit(
     Err(broken(
         rule,
         region,
-        &format!("entry {id} is committed, but only durable on {holding:?}, and {why}"),
+        &format!("entry {id} is committed too early: {holding:?} have it on disk, and {why}"),
     ))
 }
 

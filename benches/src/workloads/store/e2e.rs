@@ -13,6 +13,7 @@ use raftstore::disk::WriteRoute;
 use crate::measure::against::{self, DIRECT, UNSYNCED};
 use crate::measure::cells::{self, Cell, figure};
 use crate::measure::cpu::cpu_time;
+use crate::measure::delay::Followers;
 use crate::measure::options::FigureOptions;
 use crate::measure::rig::client::Load;
 use crate::measure::rig::{Plan, SECS, Start, Subject};
@@ -34,6 +35,12 @@ fn variants() -> [(&'static str, OpenDisk); 4] {
 /// Checks the options, and then runs the measurement or the comparison that they ask for.
 pub fn try_run(options: &FigureOptions) -> Result<(), String> {
     options.check_e2e()?;
+    let is_usual = |it: &Followers| *it == it.round_trips()[0].into();
+    if (options.against.is_some() || options.chart.is_some())
+        && !options.followers()?.iter().all(is_usual)
+    {
+        return Err("other libraries only run three stores with equal round trips".to_owned());
+    }
     routes_on(&options.dir, &options.disk)?;
 
     if options.against.is_some() || options.chart.is_some() || options.baseline.is_some() {

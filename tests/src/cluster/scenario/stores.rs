@@ -256,12 +256,12 @@ impl<S: TestedState> Simulation for StateStores<S> {
         }
     }
 
-    /// The trace lacks the answers, and those of a faulty state may differ in each run.
     fn record_from_now(&mut self, recorder: &Recorder) {
         self.clients.recorder = Some(recorder.clone());
         self.world.record_from_now(recorder);
     }
 
+    /// The trace lacks the answers, and those of a faulty state may differ in each run.
     fn run_hash(&self) -> u64 {
         self.world.trace().hash() ^ self.clients.answers.finish()
     }

@@ -107,7 +107,7 @@ impl<S: Subject> SimWorld<S> {
         let Some(process) = self.process(id) else {
             if let Trigger::Message(number) = input {
                 // The message has stopped the store, or arrived before it was ready.
-                recorder.lost(number);
+                recorder.lost_because(number, "its receiver is not running");
             }
             return;
         };
@@ -181,7 +181,7 @@ impl<S: Subject> SimWorld<S> {
         recorder.set_time(self.now);
         for (_, trigger) in &process.inbox {
             if let Trigger::Message(number) = trigger {
-                recorder.lost(*number);
+                recorder.lost_because(*number, "its receiver stops before it has read it");
             }
         }
     }

@@ -46,6 +46,8 @@ pub struct RegionStatus {
     pub pending_proposals: usize,
     /// Not confirmed yet.
     pub pending_reads: usize,
+    /// The size of the entries that it has received, but not applied yet.
+    pub backlog_bytes: u64,
     /// Empty on other stores than the leader.
     pub members: Arc<[MemberStatus]>,
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use harness::cluster::{Cluster, Ticket};
-use harness::sim::{SimOptions, Time, ms};
+use harness::sim::{SimOptions, SimWorld, Subject, Time, ms};
 use kv_db::{Op, OpResult};
 use raftstore::{RegionId, StoreId};
 
 const S1: StoreId = StoreId(1);
+const S2: StoreId = StoreId(2);
 const TICK: Time = ms(10);
 const ELECTION_TIMEOUT: Time = 10 * TICK;
 
@@ -41,20 +42,29 @@ impl Clients {
     }
 }
 
-/// Lets S1 fail while it leads all regions, and returns the longest time without an answer.
-fn gap(seed: u64, fail: fn(&mut Cluster)) -> Time {
-    let mut options = SimOptions::new(if seed % 4 == 3 { 5 } else { 3 }, seed);
+/// Returns a cluster in which S1 leads all regions. With an odd seed, there are several.
+fn led_by_s1(stores: u64, seed: u64) -> Cluster {
+    let mut options = SimOptions::new(stores, seed);
     // If a message takes longer than a tick, two turns can overlap and split the vote.
     options.net.slow_permille = 0;
     let mut cluster = Cluster::simulated(options);
     cluster.ignore_history();
     let split = (seed % 2 == 1).then(|| cluster.must_split("m").id);
-    let keys = ["a", "b", "y", "z"];
-    for region in [RegionId::FIRST, cluster.get_region(keys[0]).id].into_iter().chain(split) {
+    for region in [RegionId::FIRST, cluster.get_region("a").id].into_iter().chain(split) {
         cluster.must_transfer_leader(region, S1);
     }
     cluster.run_for(2 * ELECTION_TIMEOUT);
+    cluster
+}
 
+fn world(cluster: &mut Cluster) -> &mut SimWorld<impl Subject> {
+    cluster.sim_mut().expect("simulated").world_mut()
+}
+
+/// Lets S1 fail while it leads all regions, and returns the longest time without an answer.
+fn gap(seed: u64, fail: fn(&mut Cluster)) -> Time {
+    let mut cluster = led_by_s1(if seed % 4 == 3 { 5 } else { 3 }, seed);
+    let keys = ["a", "b", "y", "z"];
     let mut clients = Clients::default();
     for store in cluster.stores().into_iter().filter(|store| *store != S1) {
         keys.iter().for_each(|key| clients.ask(&mut cluster, store, format!("{key}{store}"), 1));
@@ -87,11 +97,60 @@ fn a_leader_without_power_or_a_frozen_one_costs_a_timeout_but_no_error() {
         |cluster| {
             // It wakes with old requests while the clients still run.
             let until = cluster.now() + 3 * ELECTION_TIMEOUT / 2;
-            cluster.sim_mut().expect("simulated").world_mut().pause(S1, until);
+            world(cluster).pause(S1, until);
         },
     ];
     for (seed, fault) in (0..8).flat_map(|seed| faults.map(|fault| (seed, fault))) {
         let gap = gap(seed, fault);
         assert!(gap >= ELECTION_TIMEOUT - 3 * TICK, "seed {seed}: {gap} µs");
+    }
+}
+
+#[test]
+fn a_followers_sync_delays_the_election_but_does_not_split_the_vote() {
+    for seed in 0..32 {
+        let mut cluster = led_by_s1(3, seed);
+        let region = cluster.get_region("a").id;
+        cluster.turn_to(region);
+        let term = |cluster: &Cluster| cluster.status(S2).expect("a replica").term;
+        let before = term(&cluster);
+
+        // With several regions, the sync is for another one than that which we watch.
+        let (slow, until) = (StoreId(2 + seed / 2 % 2), cluster.now() + TICK * (3 + seed / 8));
+        world(&mut cluster).hang_disk(slow, until);
+        cluster.route(S1, Op::put("z", "v").into());
+        cluster.run_for(TICK);
+        cluster.stop_server(S1);
+
+        cluster.run_for(until + 3 * TICK - cluster.now());
+        let leader = cluster.status(S2).expect("a replica").leader;
+        assert!(leader.is_some_and(|it| it != S1) && term(&cluster) == before + 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_election_does_not_wait_for_a_voter_that_it_can_do_without() {
+    let mut cluster = led_by_s1(5, 0);
+    let until = cluster.now() + ELECTION_TIMEOUT;
+    world(&mut cluster).hang_disk(S2, until);
+    cluster.must_put("k", "v");
+    cluster.stop_server(S1);
+    cluster.run_for(5 * TICK);
+    assert!(cluster.leader_of(RegionId::FIRST).is_some_and(|it| it > S2));
+}
+
+#[test]
+fn the_clients_of_a_follower_do_not_outrun_a_leader_whose_disk_stalls() {
+    for seed in [0, 2, 4] {
+        let (mut cluster, mut clients) = (led_by_s1(3, seed), Clients::default());
+        let until = cluster.now() + ELECTION_TIMEOUT - 2 * TICK;
+        world(&mut cluster).hang_disk(S1, until);
+        (0..20).for_each(|n| clients.ask(&mut cluster, S2, format!("k{n}"), 1));
+        clients.run_for(&mut cluster, ELECTION_TIMEOUT - 3 * TICK);
+
+        let applied = |store| cluster.status(store).expect("a replica").applied;
+        assert!(applied(S2) > applied(S1) && clients.answered.is_empty(), "seed {seed}");
+        clients.run_for(&mut cluster, 3 * TICK);
+        assert!(clients.answered.len() >= 20, "seed {seed}");
     }
 }

@@ -169,6 +169,7 @@ mod tests {
             compacted: 0,
             pending_proposals: 0,
             pending_reads: 0,
+            backlog_bytes: 0,
             members: Arc::default(),
         }
     }

@@ -16,7 +16,7 @@ const BYTES_MIN: u64 = 4 << 20;
 pub(super) struct Backlog {
     /// The last index and the size of each append that has yet to be applied.
     appends: VecDeque<(Index, u64)>,
-    bytes: u64,
+    pub(super) bytes: u64,
     bytes_max: u64,
 }
 
@@ -24,6 +24,13 @@ impl Backlog {
     pub(super) fn new(config: &StoreConfig) -> Backlog {
         let bytes_max = config.apply_bytes_max.saturating_add(config.inflight_bytes_max);
         Backlog { appends: VecDeque::new(), bytes: 0, bytes_max: bytes_max.max(BYTES_MIN) }
+    }
+
+    /// Stops counting the appends that have been applied.
+    pub(super) fn forget(&mut self, applied: Index) {
+        while let Some((_, bytes)) = self.appends.pop_front_if(|(end, _)| *end <= applied) {
+            self.bytes -= bytes;
+        }
     }
 
     /// Returns whether to accept `bytes` of entries that end at `last`, and if so, counts them.
@@ -34,10 +41,7 @@ impl Backlog {
         applied: Index,
         commit: Index,
     ) -> bool {
-        while let Some(&(_, bytes)) = self.appends.front().filter(|(end, _)| *end <= applied) {
-            self.appends.pop_front();
-            self.bytes -= bytes;
-        }
+        self.forget(applied);
         // These were rejected, or are being repeated or replaced.
         while let Some(&(_, bytes)) = self.appends.back().filter(|(end, _)| *end >= last) {
             self.appends.pop_back();

@@ -14,11 +14,15 @@
 //! The first voter begins with two turns. One may come before the others have noticed anything, and
 //! its next tick may follow at once. A voter with a shorter log loses its pre-vote, and the next wins.
 //!
+//! **An answer to a pre-vote waits for the disk.** If its sender campaigned meanwhile, both would win
+//! their pre-votes when the sync ends, and split the vote. So a voter takes no turn while its log isn't
+//! synced, and none after it has supported another voter.
+//!
 //! **The leader may be alive**, so a turn is only a pre-vote (T§9.6). Voters that still hear the leader
 //! ignore it (T§4.2.3). With leases, the voters have promised to wait, so nothing changes.
 
 use raft::quorum::VoteResult;
-use raft::{NodeId, Term};
+use raft::{Body, Message, NodeId, Term};
 
 use super::Group;
 use crate::machine::Machine;
@@ -71,6 +75,16 @@ impl<M: Machine> Group<M> {
         self.take_turn(liveness);
     }
 
+    /// Ends the turns if this voter is about to grant a pre-vote.
+    pub(super) fn give_way(&mut self, message: &Message) {
+        if let Body::RequestVote { pre: true, last, .. } = message.body
+            && matches!(self.succession, Succession::Turns { term, .. } if term < message.term)
+            && last >= self.raw.last()
+        {
+            self.succession = Succession::Timer;
+        }
+    }
+
     /// Campaigns if it's this voter's turn.
     pub(crate) fn take_turn(&mut self, liveness: &Liveness) {
         let Succession::Turns { leader, term, ticks } = self.succession else { return };
@@ -88,6 +102,9 @@ impl<M: Machine> Group<M> {
             return self.succession = Succession::Timer;
         }
 
+        if self.raw.status().stable < self.raw.last().index {
+            return;
+        }
         self.succession = Succession::Turns { leader, term, ticks: ticks + 1 };
         if heirs[turn % heirs.len()] == self.raw.id() {
             self.raw.campaign();

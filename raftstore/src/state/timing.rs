@@ -22,6 +22,8 @@ pub(super) struct Timing {
     end: (usize, Duration),
     /// What each command adds to that time.
     end_cost: Duration,
+    /// What remains of it without any command.
+    pub(super) fixed: Duration,
     /// When the command that is being timed was let go, and `worked` at that time.
     probe: Option<(Duration, Duration)>,
     /// For how long the state did no work while the last such command was in flight.
@@ -45,7 +47,9 @@ impl Timing {
         let is_different = large.0 >= 2 * small.0.max(1);
         if is_different {
             self.end_cost = large.1.saturating_sub(small.1) / (large.0 - small.0) as u32;
+            self.fixed = small.1.saturating_sub(self.end_cost * small.0 as u32);
         }
+        self.fixed = if commands == 1 { end } else { self.fixed.min(end) };
         if is_different || commands <= self.end.0.max(1) {
             self.end = (commands, end);
         }

@@ -30,6 +30,9 @@ const PLACES_PER_ANSWER: usize = 8;
 /// Without a delay, a batch should take at most this fraction of the timeout.
 const BATCH: u32 = 32;
 
+/// The same with all the work at its end, but without a fixed cost, which a smaller batch would have too.
+const BATCH_WHOLE: u32 = 6;
+
 /// The commands of one replica that wait or are in flight. The caller provides all times.
 pub(super) struct Window<T> {
     timeout: Duration,
@@ -40,6 +43,9 @@ pub(super) struct Window<T> {
     round: u32,
     places: usize,
     timing: Timing,
+    /// The deadline of the command that is being timed, and whether the last one has missed its own.
+    probe_due: Duration,
+    was_late: bool,
     /// As the timing suggests.
     places_max: usize,
     halves_at: Duration,
@@ -93,6 +99,8 @@ impl<T> Window<T> {
             round: 0,
             places: PLACES_FIRST,
             timing: Timing::default(),
+            probe_due: Duration::ZERO,
+            was_late: false,
             places_max: usize::MAX,
             halves_at: Duration::ZERO,
             batch_began: None,
@@ -140,6 +148,9 @@ impl<T> Window<T> {
 
         self.in_flight += 1;
         let (round, is_probe) = (self.round, self.timing.begin_probe(now));
+        if is_probe {
+            self.probe_due = deadline;
+        }
         Some((command, deadline, Place { round, is_probe, ends: self.ends.0.clone() }))
     }
 
@@ -148,6 +159,7 @@ impl<T> Window<T> {
         while let Ok(End { round, is_probe, is_answered, refusal }) = self.ends.1.try_recv() {
             if is_probe {
                 self.timing.end_probe(now, is_answered);
+                self.was_late = self.probe_due < now;
             }
 
             // A window that isn't needed doesn't grow, since later commands may cost far more.
@@ -174,7 +186,11 @@ impl<T> Window<T> {
 
         let (apply, end) = (applied.saturating_sub(began), now.saturating_sub(applied));
         self.timing.add_batch(commands, apply, end, !self.excess.is_zero());
-        self.places_max = self.timing.commands_in(2 * self.batch_time()).max(PLACES_MIN);
+        // Whatever takes the time, a batch must fit into its part of the timeout.
+        let time = (apply + end - self.timing.fixed).max(Duration::from_nanos(1));
+        let fitting = commands as f64 * (self.timeout / BATCH_WHOLE).div_duration_f64(time);
+        let places = self.timing.commands_in(2 * self.batch_time()).min((2.0 * fitting) as usize);
+        self.places_max = places.max(PLACES_MIN);
         self.places = self.places.min(self.places_max);
     }
 
@@ -259,8 +275,11 @@ impl<T> Window<T> {
 
         // Between one and two batches are ahead of the next command.
         let answer_at = now + self.batch_time() * 3 / 2;
-        let is_late = self.waiting.front().is_some_and(|(deadline, _)| *deadline <= answer_at);
-        if is_late && self.pace.time >= self.timeout / 2 {
+        let is_late = self.was_late
+            || self.waiting.front().is_some_and(|(deadline, _)| *deadline <= answer_at);
+        // After a pause, commands may be late although the queue is short enough for the next ones.
+        let is_long = self.pace.cost().mul_f64(self.len() as f64) >= self.timeout * 7 / 8;
+        if is_late && is_long && self.pace.time >= self.timeout / 2 {
             self.excess = self.excess.max(self.timeout / 8);
         }
     }

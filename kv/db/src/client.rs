@@ -263,7 +263,7 @@ impl<L: ClientLink> Client<L> {
     /// executed, while [`Error::is_unknown`] means that it may have been.
     pub fn request(&mut self, request: impl Into<Request>) -> Answer {
         let mut attempt = Attempt::begin(request.into());
-        let deadline = self.link.now() + self.options.deadline;
+        let deadline = self.link.now() + self.options.deadline.min(raftstore::platform::FOREVER);
         let mut denials = Denials::default();
         loop {
             let left = deadline.saturating_sub(self.link.now());

@@ -29,6 +29,12 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
             format!("this store's view is outdated: it has missed the join of store {newer}"),
             "Ask that store with --address",
         ),
+        ("majority", _) if let Some(other) = field("foreign") => (
+            "majority",
+            format!("a store of another cluster answers in place of store {other}"),
+            "If you have restored a backup there on purpose, stop this store, and add it again with --join and an \
+             empty data directory. To keep this store's data instead, stop the stores of the other cluster",
+        ),
         ("majority", _) if field("majority") == Some("answers") => (
             "majority",
             format!(
@@ -85,8 +91,11 @@ mod tests {
     fn no_repair_is_suggested_against_a_sign_of_life() {
         let said = |doubt| explain(&format!("id=2 lacks=majority in=1 {doubt}")).unwrap().1;
         assert!(said("").contains("repair"));
-        for (doubt, way_out) in [("ask=4", "store 4. Ask that"), ("majority=answers", "can reach")]
-        {
+        for (doubt, way_out) in [
+            ("ask=4", "store 4. Ask that"),
+            ("majority=answers", "can reach"),
+            ("foreign=1", "--join"),
+        ] {
             assert!(said(doubt).contains(way_out) && !said(doubt).contains("repair"), "{doubt}");
         }
     }

@@ -11,6 +11,8 @@ use crate::region::StoreId;
 pub enum Contact {
     /// Nothing answers as this store. Its port may be open, or another store may have its address.
     Silent,
+    /// A store of another cluster answers with its id, as after a restore. That is no sign of life.
+    Foreign,
     /// Something answers at this address, or calls from it, but TLS or its account keeps it from saying who it is.
     Hidden(String),
     /// The store answers, but messages can't travel in both directions.
@@ -36,6 +38,11 @@ impl Contact {
     #[must_use]
     pub fn is_alive(&self) -> bool {
         matches!(self, Contact::Partial | Contact::Full)
+    }
+
+    #[must_use]
+    pub fn may_be_alive(&self) -> bool {
+        !matches!(self, Contact::Silent | Contact::Foreign)
     }
 }
 

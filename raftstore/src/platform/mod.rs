@@ -38,6 +38,9 @@ pub use macos::*;
 #[cfg(target_os = "wasi")]
 pub use wasi::*;
 
+/// A longer timeout is cut to this, so that its deadline can't overflow.
+pub const FOREVER: std::time::Duration = std::time::Duration::from_hours(365 * 24);
+
 /// Returns the CPU time that the calling thread has used.
 #[cfg(unix)]
 #[must_use]

@@ -1,7 +1,7 @@
 //! The constructors and options of a [`Replica`] that listens at an address.
 
 use std::io;
-use std::net::{TcpListener, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -144,7 +144,7 @@ impl<S: State> ReplicaBuilder<S> {
         }
 
         let own = self.listen_address(store)?;
-        let listener = TcpListener::bind(own)
+        let listener = crate::transport::tcp::listen(own)
             .map_err(|why| io::Error::new(why.kind(), format!("cannot listen at {own}: {why}")))?;
         Ok(Arc::new(TcpTransport::new(config, listener)?))
     }

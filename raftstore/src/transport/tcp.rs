@@ -42,7 +42,7 @@ use crate::region::{Region, StoreId};
 use crate::transport::frame::SERVICE_BYTES_MAX;
 use link::Link;
 use listener::Listener;
-pub use socket::break_when_dead;
+pub use socket::{break_when_dead, listen};
 use stream::{Streams, TcpStreamOut};
 
 #[derive(Clone, Debug)]
@@ -175,7 +175,12 @@ impl Links {
 impl TcpTransport {
     /// Creates a transport that accepts connections on `listener`. Fails if other machines could
     /// reach that, unless `config` chooses for or against TLS.
-    pub fn new(config: TcpConfig, listener: TcpListener) -> io::Result<TcpTransport> {
+    pub fn new(mut config: TcpConfig, listener: TcpListener) -> io::Result<TcpTransport> {
+        let TcpConfig { retry_min, retry_max, connect_timeout, io_timeout, silence_max, .. } =
+            &mut config;
+        for time in [retry_min, retry_max, connect_timeout, io_timeout, silence_max] {
+            *time = crate::platform::FOREVER.min(*time);
+        }
         if config.is_private() {
             let address = listener.local_addr()?;
             if !account::is_loopback(address.ip()) {

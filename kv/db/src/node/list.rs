@@ -100,6 +100,7 @@ fn describe(
     }
     match health.doubt {
         Some(Doubt::Newer(store)) => add(format_args!("ask={store}")),
+        Some(Doubt::Foreign(store)) => add(format_args!("foreign={store}")),
         Some(Doubt::Answering) => add(format_args!("majority=answers")),
         None => {}
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raftstore::platform::FOREVER;
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     /// A request waits this long for a leader, or for its reply. By default, that is 3 s.
@@ -65,6 +67,7 @@ pub(crate) struct Timing {
 
 impl Timing {
     pub(crate) fn of(timeout: Duration) -> Timing {
+        let timeout = timeout.min(FOREVER);
         let lock = timeout / 6;
         Timing {
             timeout,

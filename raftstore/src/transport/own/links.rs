@@ -84,8 +84,6 @@ struct State {
 struct Link {
     /// The store's start that has shaken hands with ours, if any.
     session: Option<Session>,
-    /// Its starts before that one. Their hellos are late, and would make it look like an old copy.
-    earlier: BTreeSet<u64>,
     /// When the session last had a sign of life, or `None` if the link is broken.
     heard_at: Option<u64>,
     /// When the store last showed that it runs, without a handshake that succeeded.
@@ -212,11 +210,11 @@ impl Links {
     /// Judges a hello, and answers a greeting. This may wait for the disk.
     pub(super) fn meet(&self, Greeting { hello, start, is_answer }: &Greeting) -> Actions {
         let (from, mut actions) = (hello.from, Actions::default());
-        if self.state.lock().links.get(&from).is_some_and(|link| link.earlier.contains(start)) {
+        let met = self.claim.meet(hello);
+        if met == Err(Objection::Late(from)) {
             return actions;
         }
 
-        let met = self.claim.meet(hello);
         // A store that objects answers too, or the other might never learn that it has lost data.
         if !is_answer {
             actions.messages.push((from, self.seal_hello(&self.claim.answer(hello), *start)));
@@ -235,11 +233,8 @@ impl Links {
             Err(_) => {}
             Ok(()) if self.claim.is_founded() && hello.standing.phase == Phase::Founded => {
                 if link.session.as_ref().is_none_or(|session| session.start != *start) {
-                    let starts = hello.standing.starts.iter().map(|it| it.number);
-                    link.earlier.extend(starts.filter(|number| number != start));
                     let ended =
                         link.session.replace(Session { start: *start, ..Session::default() });
-                    link.earlier.extend(ended.as_ref().map(|session| session.start));
                     actions.lost.extend(ended.map(|_| from));
                 }
                 link.heard_at = Some(now);

@@ -1,6 +1,7 @@
 //! Detects broken connections early.
 
 use std::io::{self, Read, Write};
+use std::net::{TcpListener, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,15 @@ use rustix::net::sockopt;
 use crate::platform;
 use crate::transport::frame;
 use crate::transport::tls::{MaybeTlsStream, Wait};
+
+/// Binds the first address of a name that this machine has. Fails if the port is in use at any of
+/// them, since some callers would reach the other program.
+pub fn listen(name: impl ToSocketAddrs) -> io::Result<TcpListener> {
+    let addresses = Vec::from_iter(name.to_socket_addrs()?);
+    let mut errors = addresses.iter().filter_map(|at| TcpListener::bind(at).err());
+    let in_use = errors.find(|error| error.kind() == io::ErrorKind::AddrInUse);
+    in_use.map_or_else(|| TcpListener::bind(&addresses[..]), Err)
+}
 
 /// Lets the operating system close the connection if sent data isn't acknowledged within `timeout`.
 /// By default, that takes about 15 minutes. Moreover, retransmissions become less and less

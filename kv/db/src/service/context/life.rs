@@ -18,6 +18,8 @@ pub(crate) enum Doubt {
     Newer(StoreId),
     /// Something answers at the addresses of a majority, or calls with a wrong certificate.
     Answering,
+    /// Another cluster has taken the place of this voter, and may have replaced the whole region.
+    Foreign(StoreId),
 }
 
 impl Context {
@@ -40,11 +42,12 @@ impl Context {
             return Some(Doubt::Newer(*store));
         }
 
-        let may_run = |store| {
-            store == self.store() || signs.get(&store).is_some_and(|it| *it != Contact::Silent)
-        };
+        let may_run =
+            |store| store == self.store() || signs.get(&store).is_some_and(Contact::may_be_alive);
         let counts = |id| region.peer(id).is_some_and(|peer| may_run(peer.store));
-        (has_majority(&region.conf, counts) || signs.contains_key(&Contact::CALLER))
-            .then_some(Doubt::Answering)
+        if has_majority(&region.conf, counts) || signs.contains_key(&Contact::CALLER) {
+            return Some(Doubt::Answering);
+        }
+        region.voters().find(|it| signs.get(it) == Some(&Contact::Foreign)).map(Doubt::Foreign)
     }
 }

@@ -145,6 +145,9 @@ impl Context {
             drop(health);
             let advice = match self.doubt(&region) {
                 Some(Doubt::Newer(store)) => &format!("This store is outdated; ask store {store}"),
+                Some(Doubt::Foreign(store)) => {
+                    &format!("Store {store} belongs to another cluster; see `raftkv ctl stores`")
+                }
                 Some(Doubt::Answering) => "A majority seems to run; see `raftkv ctl stores`",
                 None => "It has no majority; if that is for good, see `raftkv ctl repair`",
             };

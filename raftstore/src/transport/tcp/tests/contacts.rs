@@ -39,6 +39,9 @@ fn a_store_with_other_settings_lives_but_a_replacement_does_not_count() {
     assert_eq!(found(&first, &second, [None, None]).0, Contact::Partial);
     assert_eq!(found(&first, &third, [None, None]).0, Contact::Silent);
     assert_eq!(found(&first, &of_other_cluster, [None, None]).0, Contact::Silent);
+
+    let [_, restored, _] = founded(3, [S1, S2, StoreId(3)]);
+    assert_eq!(found(&first, &restored, [None, None]).0, Contact::Foreign);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::bench::client::{BenchClient, JobResult, LoadJob};
 use crate::bench::{BenchError, Workload};
+use crate::client::waiting::{IS_INTERRUPTED, SILENCE_NOTICED};
 
 /// For the last results.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -65,7 +66,7 @@ pub(super) fn fill(
         if driver.in_flight == 0 {
             return Ok(());
         }
-        driver.receive(Instant::now() + PATIENCE, &mut |_, outcome, _| match outcome {
+        driver.receive(Instant::now() + NAP, &mut |_, outcome, _| match outcome {
             JobResult::Failed(why) => Err(BenchError::Unanswered(why.clone())),
             JobResult::Done | JobResult::Found(_) => Ok(()),
         })?;
@@ -146,6 +147,8 @@ struct Driver<'a> {
     in_flight: usize,
     free: VecDeque<usize>,
     answers: Vec<Answered>,
+    /// Since when requests have been in flight without any answer.
+    silent_since: Instant,
 }
 
 impl<'a> Driver<'a> {
@@ -157,7 +160,8 @@ impl<'a> Driver<'a> {
     ) -> Driver<'a> {
         // Alternate between them to distribute the load evenly.
         let free = (0..batch).flat_map(|_| 0..clients.len()).collect();
-        Driver { port, clients, workload, batch, in_flight: 0, free, answers: Vec::new() }
+        let (answers, silent_since) = (Vec::new(), Instant::now());
+        Driver { port, clients, workload, batch, in_flight: 0, free, answers, silent_since }
     }
 
     fn is_free(&self, who: usize) -> bool {
@@ -193,6 +197,16 @@ impl<'a> Driver<'a> {
     ) -> Result<(), BenchError> {
         self.port.receive(until, &mut self.answers)?;
         let now = Instant::now();
+        if !self.answers.is_empty() || self.in_flight == 0 {
+            self.silent_since = now;
+        } else if now > self.silent_since + SILENCE_NOTICED {
+            log::warn!("still waiting for the answers to {} requests", self.in_flight);
+            self.silent_since = now;
+            if IS_INTERRUPTED.load(Ordering::Relaxed) {
+                return Err(BenchError::Interrupted);
+            }
+        }
+
         for Answered { who, job, outcome } in self.answers.drain(..) {
             self.in_flight -= 1;
             self.free.push_back(who);

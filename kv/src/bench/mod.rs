@@ -50,8 +50,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::{ValueEnum, value_parser};
@@ -68,6 +67,7 @@ use crate::bench::environment::{Environment, Floor};
 use crate::bench::report::{BenchReport, Point};
 use crate::bench::wire::{StoreCheck, Wire};
 use crate::client::connection::{AdminConnection, AskError, Credentials};
+use crate::client::waiting::IS_INTERRUPTED;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::ConnectArgs;
 use crate::store::directory_opener;
@@ -278,18 +278,10 @@ fn payload(text: &str) -> Result<u32, String> {
 /// Runs the benchmark and prints the results. If writes were lost, the results are complete, but
 /// this still returns an error.
 pub fn run(options: &BenchOptions) -> Result<(), BenchError> {
-    run_until(options, &Arc::default())
-}
-
-/// Ends the run early once `interrupt` is set.
-pub(crate) fn run_until(
-    options: &BenchOptions,
-    interrupt: &Arc<AtomicBool>,
-) -> Result<(), BenchError> {
     options.json.iter().chain(&options.html).try_for_each(|path| check_writable(path))?;
     let report = match &options.addr[..] {
-        [] => in_process(options, interrupt)?,
-        addresses => elsewhere(options, addresses, interrupt)?,
+        [] => in_process(options)?,
+        addresses => elsewhere(options, addresses)?,
     };
     write(options.json.as_deref(), || format!("{:#}\n", report.json()))?;
     write(options.html.as_deref(), || report.html())?;
@@ -297,7 +289,7 @@ pub(crate) fn run_until(
     // The results are already in the files, so it doesn't matter if stdout is closed.
     let _ = out.write_all(report.table().as_bytes()).and_then(|()| out.flush());
     match report.verdict.wrong.len() {
-        0 if interrupt.load(Ordering::Relaxed) => Err(BenchError::Interrupted),
+        0 if IS_INTERRUPTED.load(Ordering::Relaxed) => Err(BenchError::Interrupted),
         0 if report.points.iter().any(|it| it.measured.has_missed_rate) => {
             Err(BenchError::RateMissed)
         }
@@ -324,10 +316,7 @@ fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), Bench
     fs::write(path, text()).map_err(failed)
 }
 
-fn in_process(
-    options: &BenchOptions,
-    interrupt: &Arc<AtomicBool>,
-) -> Result<BenchReport, BenchError> {
+fn in_process(options: &BenchOptions) -> Result<BenchReport, BenchError> {
     let (route, regions) = (options.wal.unwrap_or_default(), options.regions);
     let _data = Data::create(&options.data)?;
     let environment = Environment::read(&options.data);
@@ -348,7 +337,7 @@ fn in_process(
         }
     };
     let measured = (cluster.split(regions.unwrap_or(1)).map_err(BenchError::from))
-        .and_then(|()| measure(options, interrupt, &address, credentials, &mut connect));
+        .and_then(|()| measure(options, &address, credentials, &mut connect));
     let stopped = cluster.stop();
     let (points, verdict) = measured?;
     stopped?;
@@ -366,11 +355,7 @@ fn floor(path: &Path) -> Result<Floor, BenchError> {
     Floor::measure(path).map_err(|source| BenchError::File { path: path.to_owned(), source })
 }
 
-fn elsewhere(
-    options: &BenchOptions,
-    names: &[String],
-    interrupt: &Arc<AtomicBool>,
-) -> Result<BenchReport, BenchError> {
+fn elsewhere(options: &BenchOptions, names: &[String]) -> Result<BenchReport, BenchError> {
     let credentials = &Credentials::read(&options.connect)
         .map_err(|error| BenchError::System(io::Error::other(error)))?;
     let addresses: Vec<SocketAddr> =
@@ -384,7 +369,7 @@ fn elsewhere(
     let mut connect = |clients| -> Result<Box<dyn Port>, BenchError> {
         Ok(Box::new(Wire::connect(&addresses, credentials, clients)?))
     };
-    let (points, verdict) = measure(options, interrupt, &addresses, credentials, &mut connect)?;
+    let (points, verdict) = measure(options, &addresses, credentials, &mut connect)?;
     let (subject, options) = (format!("{}, {synced}", options.subject()), options.clone());
     Ok(BenchReport { options, environment, subject, floor: None, points, verdict })
 }
@@ -405,7 +390,6 @@ type Connect<'a, 'p> = &'a mut dyn FnMut(usize) -> Result<Box<dyn Port + 'p>, Be
 /// Measures each combination of clients and value sizes, and verifies the data that was written.
 fn measure(
     options: &BenchOptions,
-    interrupt: &Arc<AtomicBool>,
     addresses: &[SocketAddr],
     credentials: &Credentials,
     connect: Connect<'_, '_>,
@@ -416,13 +400,12 @@ fn measure(
     let sizes = options.payload.iter();
     for (&payload, &count) in sizes.flat_map(|size| options.clients.iter().map(move |n| (size, n)))
     {
-        if interrupt.load(Ordering::Relaxed) {
+        if IS_INTERRUPTED.load(Ordering::Relaxed) {
             break;
         }
         let count = usize::from(count);
         let mut clients = new_clients(options, count, payload);
-        let measured = match drive(options, interrupt, &mut *connect(count)?, &mut clients, payload)
-        {
+        let measured = match drive(options, &mut *connect(count)?, &mut clients, payload) {
             Ok(measured) => measured,
             // The keys are evidence.
             Err(error @ BenchError::Lost(_)) => return Err(error),
@@ -465,7 +448,6 @@ fn new_clients(options: &BenchOptions, count: usize, payload: u32) -> Vec<BenchC
 /// Fills the keys if that is needed, and runs the load. Returns `None` after an early interrupt.
 fn drive(
     options: &BenchOptions,
-    interrupt: &Arc<AtomicBool>,
     port: &mut dyn Port,
     clients: &mut [BenchClient],
     payload: u32,
@@ -479,7 +461,7 @@ fn drive(
         rate: options.rate.map(f64::from),
         warm_up: options.warm_up,
         duration: options.duration,
-        interrupt,
+        interrupt: &IS_INTERRUPTED,
     };
     let name = format!("{} clients, {payload} B", clients.len());
     let mut progress = ProgressLine::new(&name, options.duration);

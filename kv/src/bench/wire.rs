@@ -253,7 +253,7 @@ pub(super) fn appendfsync(
 ) -> Result<Option<Vec<u8>>, BenchError> {
     let mut store = connect(address, credentials)?;
     let found = match store.ask(&["CONFIG", "GET", "appendfsync"]) {
-        Err(error) if error.is_denial() => return Err(failed(error)),
+        Err(error) if error.is_denial() || error.is_silence() => return Err(failed(error)),
         found => found.ok(),
     };
     let value = found.filter(|count| count == b"2").and_then(|_| {

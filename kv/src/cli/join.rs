@@ -36,7 +36,7 @@ use super::peers::Peers;
 use super::reconcile::Membership;
 use super::restore::{RestoreError, place};
 use super::saved::SavedSettings;
-use super::serve::{is_failed_lookup, listen_when_named};
+use super::serve::listen_when_named;
 use super::server::Launch;
 use super::supervise::{ProcessEvent, patiently};
 use crate::client::connection::{AdminConnection, AskError, Credentials};
@@ -225,19 +225,12 @@ fn is_not_ready(error: &JoinError) -> bool {
     matches!(error, JoinError::Store(error) if error.is_passing() || error.is_silence())
 }
 
-/// Returns true if the connection failed because the store, its name or its network isn't up yet.
+/// Returns true if the connection may have failed because the store, its name or its network isn't up
+/// yet. A proxy accepts connections even then, and closes them.
 fn is_not_up(error: &JoinError) -> bool {
-    use io::ErrorKind::{
-        AddrNotAvailable, ConnectionRefused, ConnectionReset, HostUnreachable, NetworkDown,
-        NetworkUnreachable, TimedOut,
-    };
+    use io::ErrorKind::{InvalidData, InvalidInput, Other};
     let JoinError::Store(AskError::Lost { source, .. }) = error else { return false };
-    let is_down = matches!(source.kind(), ConnectionRefused | ConnectionReset | TimedOut);
-    let has_no_route = matches!(
-        source.kind(),
-        AddrNotAvailable | HostUnreachable | NetworkDown | NetworkUnreachable
-    );
-    is_down || has_no_route || is_failed_lookup(source)
+    !matches!(source.kind(), InvalidData | InvalidInput | Other)
 }
 
 /// Downloads the first region, once the store has become a member of the cluster.

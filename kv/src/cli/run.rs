@@ -3,13 +3,13 @@
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use super::args::{CliCommand, Invocation, program};
 use super::error::RunError;
 use super::output::Console;
 use crate::bench::{self, BenchError, BenchOptions};
+use crate::client::waiting::IS_INTERRUPTED;
 use crate::text::one_line;
 
 /// Runs the program with this command line, which starts with the program's name.
@@ -82,9 +82,7 @@ fn carry_out(invocation: Invocation) -> ExitCode {
 
 /// Runs the benchmark, which cleans up after Ctrl-C.
 fn run_bench(options: &BenchOptions) -> Result<(), BenchError> {
-    let interrupt = Arc::new(AtomicBool::new(false));
-    let signalled = Arc::clone(&interrupt);
-    let stop = move || signalled.store(true, Ordering::Relaxed);
+    let stop = || IS_INTERRUPTED.store(true, Ordering::Relaxed);
     super::system::on_stop(stop).map_err(BenchError::System)?;
-    bench::run_until(options, &interrupt)
+    bench::run(options)
 }

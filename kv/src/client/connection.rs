@@ -13,6 +13,7 @@ use raftstore::transport::tls::{MaybeTlsStream, Session, Side, Tls, TlsError};
 
 use crate::client::dialer::{Dialer, Interrupt};
 use crate::client::read_reply;
+use crate::client::waiting::{Patient, wait};
 use crate::options::{ConnectArgs, read_password};
 
 /// For replies from the store.
@@ -94,11 +95,10 @@ impl AskError {
 
 #[derive(Debug)]
 pub(crate) struct AdminConnection {
-    address: String,
     local: IpAddr,
     peer: SocketAddr,
     has_tls: bool,
-    stream: BufReader<MaybeTlsStream>,
+    stream: BufReader<Patient>,
 }
 
 impl AdminConnection {
@@ -143,9 +143,9 @@ impl AdminConnection {
             wrap().map_err(|source| AskError::Lost { address: address.clone(), source })?;
 
         let has_tls = credentials.tls.is_some();
-        let mut connection =
-            AdminConnection { address, local, peer, has_tls, stream: BufReader::new(stream) };
-        connection.handshake(timeout)?;
+        let stream = BufReader::new(Patient { stream, address, timeout });
+        let mut connection = AdminConnection { local, peer, has_tls, stream };
+        connection.handshake()?;
         connection.set_timeout(timeout)?;
 
         if let Some(password) = &credentials.password {
@@ -154,15 +154,17 @@ impl AdminConnection {
         Ok(connection)
     }
 
-    fn handshake(&self, timeout: Duration) -> Result<(), AskError> {
-        let Err(error) = self.stream.get_ref().handshake(Instant::now() + timeout) else {
-            return Ok(());
-        };
+    fn handshake(&self) -> Result<(), AskError> {
+        let Patient { stream, address, timeout } = self.stream.get_ref();
+        let shake = |time| stream.handshake(Instant::now() + time);
+        let Err(error) = wait(address, *timeout, shake) else { return Ok(()) };
         let why = "the store does not respond. If it does not use TLS, omit --tls";
         Err(match error.kind() {
             // All other kinds come from the socket.
             io::ErrorKind::Other => self.mismatch(format!("the TLS handshake failed: {error}")),
-            io::ErrorKind::UnexpectedEof => self.lost(io::Error::other(why)),
+            io::ErrorKind::UnexpectedEof => {
+                self.lost(io::Error::new(io::ErrorKind::ConnectionAborted, why))
+            }
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
                 self.lost(io::Error::new(io::ErrorKind::TimedOut, why))
             }
@@ -171,16 +173,13 @@ impl AdminConnection {
     }
 
     /// Sets how long the store may be silent.
-    pub(crate) fn set_timeout(&self, timeout: Duration) -> Result<(), AskError> {
-        let socket = self.stream.get_ref().socket();
-        let set =
-            socket.set_read_timeout(Some(timeout)).and(socket.set_write_timeout(Some(timeout)));
-        set.map_err(|source| self.lost(source))
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) -> Result<(), AskError> {
+        self.stream.get_mut().set_timeout(timeout).map_err(|source| self.lost(source))
     }
 
     /// Returns the socket and its session, for an event loop. No reply may be pending.
     pub(crate) fn into_parts(self) -> io::Result<(TcpStream, Option<Session>)> {
-        self.stream.into_inner().into_parts()
+        self.stream.into_inner().stream.into_parts()
     }
 
     pub(crate) fn local_ip(&self) -> IpAddr {
@@ -193,14 +192,18 @@ impl AdminConnection {
     }
 
     pub(crate) fn socket(&self) -> &TcpStream {
-        self.stream.get_ref().socket()
+        self.stream.get_ref().stream.socket()
+    }
+
+    fn address(&self) -> String {
+        self.stream.get_ref().address.clone()
     }
 
     /// Sends a command and waits for the reply.
     pub(crate) fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Vec<u8>, AskError> {
         let mut command = Vec::new();
         put_command(words, &mut command);
-        let sent = self.stream.get_mut().write_all(&command);
+        let sent = self.stream.get_mut().stream.write_all(&command);
         sent.map_err(|source| self.lost(source))?;
         self.next_reply()
     }
@@ -217,30 +220,31 @@ impl AdminConnection {
         }
 
         let reply = read_reply(&mut self.stream).map_err(|source| self.lost(source))?;
-        reply.map_err(|text| AskError::Refused { address: self.address.clone(), text })
+        reply.map_err(|text| AskError::Refused { address: self.address(), text })
     }
 
     fn mismatch(&self, why: String) -> AskError {
-        AskError::Handshake { address: self.address.clone(), why }
+        AskError::Handshake { address: self.address(), why }
     }
 
     fn lost(&self, source: io::Error) -> AskError {
         // Only the port for other stores asks for a certificate.
         if source.to_string().ends_with("CertificateRequired") {
             let text = "this is the port for other stores. Use the one for clients".to_owned();
-            return AskError::Refused { address: self.address.clone(), text };
+            return AskError::Refused { address: self.address(), text };
         }
 
+        let closed = |why| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         let source = match source.kind() {
             io::ErrorKind::UnexpectedEof if !self.has_tls => {
-                io::Error::other("the store closed the connection. If it uses TLS, specify --tls")
+                closed("the store closed the connection. If it uses TLS, specify --tls")
             }
-            io::ErrorKind::UnexpectedEof => io::Error::other("the store closed the connection"),
+            io::ErrorKind::UnexpectedEof => closed("the store closed the connection"),
             io::ErrorKind::WouldBlock => {
                 io::Error::new(io::ErrorKind::TimedOut, "the store does not respond")
             }
             _ => source,
         };
-        AskError::Lost { address: self.address.clone(), source }
+        AskError::Lost { address: self.address(), source }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::connection::{AdminConnection, AskError, Credentials};
+use super::waiting::wait;
 
 /// By default, the system would try for two minutes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +55,8 @@ impl Dialer<'_> {
         let mut failure: Option<AskError> = None;
         while let Some((at, limit)) = turns.pop_front().filter(|_| !self.interrupt.0.lock().0) {
             let address = if has_several { format!("{name} ({at})") } else { name.to_owned() };
-            let socket = TcpStream::connect_timeout(at, limit.min(CONNECT_TIMEOUT));
+            let connect = |time| TcpStream::connect_timeout(at, time);
+            let socket = wait(&address, limit.min(CONNECT_TIMEOUT), connect);
             let is_accepted = socket.is_ok();
             let opened = match socket {
                 Ok(socket) => self.greet(address, socket, limit),

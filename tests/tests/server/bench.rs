@@ -210,6 +210,23 @@ fn a_run_takes_over_the_directory_of_a_killed_one_and_deletes_it_after_a_signal(
     assert!(!data.exists());
 }
 
+#[test]
+fn the_wait_for_a_frozen_store_is_named_and_ends_after_a_signal() {
+    let (dir, frozen) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (address, log) = (frozen.local_addr().unwrap().to_string(), dir.path().join("log"));
+    for words in [["bench", "put"], ["ctl", "stores"], ["backup", "/dev/null"]] {
+        let args = [words[0], words[1], "--address", &address].map(str::to_owned);
+        let _ = fs::remove_file(&log);
+        let mut process = ChildProcess::start(Path::new(PROGRAM), &args, &log).unwrap();
+        let has_said =
+            || fs::read_to_string(&log).unwrap().contains(&format!("waiting for {address}"));
+        wait_for("the notice", LONG, || has_said().then_some(())).unwrap();
+
+        process.signal(Signal::INT).unwrap();
+        assert!(!wait_for("its end", LONG / 3, || process.ended()).unwrap().success());
+    }
+}
+
 /// Starts a server that acknowledges all writes, and forgets them.
 fn forgetful_store() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -343,7 +343,13 @@ fn a_store_answers_probes_while_it_waits_for_the_one_that_it_joins() {
     };
 
     let (data, address) = (stores.data(0).with_file_name("new"), stores.address(0).to_string());
+    // At first, a proxy has that port, and closes each connection.
+    let proxy = TcpListener::bind(&address).unwrap();
     let (_new, log) = server(&data, &["--join", &address, "--metrics", &metrics]);
+    let (mut caller, _) = proxy.accept().unwrap();
+    caller.shutdown(std::net::Shutdown::Write).unwrap();
+    std::io::copy(&mut caller, &mut std::io::sink()).unwrap();
+    drop(proxy);
     wait_for_text(&log, &format!("still trying to join: {address}: "));
     assert_eq!((status("/health"), status("/ready")), (Some(200), Some(503)));
 

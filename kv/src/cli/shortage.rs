@@ -32,8 +32,9 @@ pub(super) fn explain(line: &str) -> Option<(&'static str, String)> {
         ("majority", _) if let Some(other) = field("foreign") => (
             "majority",
             format!("a store of another cluster answers in place of store {other}"),
-            "If you have restored a backup there on purpose, stop this store, and add it again with --join and an \
-             empty data directory. To keep this store's data instead, stop the stores of the other cluster",
+            "If you have restored a backup there on purpose, stop this store, and move its data directory aside. Then \
+             restore the same backup here if the new cluster waits for this store, and otherwise use --join. To keep \
+             this store's data instead, stop the stores of the other cluster",
         ),
         ("majority", _) if field("majority") == Some("answers") => (
             "majority",

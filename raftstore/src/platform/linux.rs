@@ -72,7 +72,7 @@ pub(crate) fn boot_time() -> Duration {
 
 /// Makes a connection fail, without a signal, if the peer acknowledges nothing for `timeout`.
 pub(crate) fn give_up_after(socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
-    Ok(sockopt::set_tcp_user_timeout(socket, timeout.as_millis() as u32)?)
+    Ok(sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32)?)
 }
 
 /// Opens a file past the page cache, with further flags of `open(2)`.

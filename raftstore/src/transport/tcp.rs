@@ -49,7 +49,7 @@ use stream::{Streams, TcpStreamOut};
 pub struct TcpConfig {
     pub store: StoreId,
     /// The stores known so far; [`PacketTransport::set_region`] can add more. We resolve host names again
-    /// for each connection.
+    /// for each connection, except for the first attempts after a break.
     pub peers: BTreeMap<StoreId, String>,
     /// Maximum size of each peer's queue. If it's too small, messages are dropped whenever a
     /// peer is briefly slow. If it's too large, a peer that reconnects has to wade through

@@ -165,9 +165,11 @@ fn the_rust_client_has_a_password_and_tls_and_says_which_is_wrong() {
     let plain = || RespLink::new([server.running.address]);
     let encrypted = || plain().with_tls(server.dir.path()).unwrap();
     let client = |link| {
-        let long = Duration::from_secs(60);
-        let options =
-            crate::client::ClientOptions { deadline: long, attempt: long, ..Default::default() };
+        let options = crate::client::ClientOptions {
+            deadline: Duration::MAX,
+            attempt: Duration::MAX,
+            ..Default::default()
+        };
         crate::Client::with(link, options)
     };
 

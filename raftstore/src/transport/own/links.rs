@@ -9,6 +9,10 @@
 //! **Numbers.** Raft copes with any such network, but a forwarded command must not arrive twice, and
 //! losing it would cost its caller a timeout. So requests, replies and the frames of snapshots are
 //! numbered. The sender repeats each until it has a receipt, and the receiver takes each number once.
+//!
+//! **Repetitions** must not swamp a network that is merely slow. So a frame is repeated once a later one
+//! has overtaken it. If no receipts come at all, only a few frames are, after a pause that follows the
+//! round trip, and doubles each time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,8 +34,12 @@ const GREET_TICKS_MAX: u64 = 8;
 /// A link breaks if nothing arrives for this long.
 pub(super) const SILENCE_TICKS: u64 = 80;
 
-/// A numbered frame is first repeated after this long. Receipts take up to a tick to leave.
-const REPEAT_TICKS: u64 = 3;
+/// The bounds of the pause before a repetition. Receipts take up to a tick to leave.
+const REPEAT_TICKS_MIN: u64 = 3;
+const REPEAT_TICKS_MAX: u64 = 40;
+
+/// Without any receipt, about this much is repeated after each pause.
+const REPEAT_BYTES: usize = 16 << 10;
 
 /// A numbered frame is given up after this long, since its caller has probably timed out.
 const GIVE_UP_TICKS: u64 = 200;
@@ -98,6 +106,11 @@ struct Session {
     last_number: u64,
     unconfirmed: BTreeMap<u64, Parcel>,
     unconfirmed_bytes: usize,
+    /// Since when no receipt has come, and the pause before that counts as a loss.
+    waits_since: u64,
+    pause: u64,
+    /// When the latest frame with a receipt was sent.
+    confirmed_to: u64,
     /// The store's numbers below `floor` are refused, and so are those in `taken`.
     floor: u64,
     taken: BTreeSet<u64>,
@@ -109,7 +122,7 @@ struct Parcel {
     frame: Bytes,
     transfer: u64,
     sent_at: u64,
-    repeat_at: u64,
+    last_sent_at: u64,
 }
 
 impl Links {
@@ -152,11 +165,13 @@ impl Links {
             return Err(SendError::Full);
         }
 
+        if session.unconfirmed.is_empty() {
+            session.waits_since = now;
+        }
         session.last_number += 1;
         session.unconfirmed_bytes += frame.len();
         let number = session.last_number;
-        let parcel =
-            Parcel { frame: frame.clone(), transfer, sent_at: now, repeat_at: now + REPEAT_TICKS };
+        let parcel = Parcel { frame: frame.clone(), transfer, sent_at: now, last_sent_at: now };
         session.unconfirmed.insert(number, parcel);
         let envelope =
             Envelope { number, floor: session.floor(), transfer, ..self.envelope(session.start) };
@@ -193,7 +208,7 @@ impl Links {
         };
         link.heard_at = Some(now);
 
-        envelope.receipts.iter().for_each(|number| session.forget(*number));
+        envelope.receipts.iter().for_each(|number| session.confirm(*number, now));
         if envelope.number != 0 && !session.take(envelope.number, envelope.floor) {
             return None;
         }
@@ -338,6 +353,19 @@ impl Session {
         self.unconfirmed_bytes -= self.unconfirmed.remove(&number).map_or(0, |it| it.frame.len());
     }
 
+    fn confirm(&mut self, number: u64, now: u64) {
+        let Some(&Parcel { sent_at, last_sent_at, .. }) = self.unconfirmed.get(&number) else {
+            return;
+        };
+        self.forget(number);
+        self.waits_since = now;
+        // Otherwise, the receipt may be for any of the copies.
+        if sent_at == last_sent_at {
+            self.pause = (2 * (now - sent_at)).max(self.pause * 7 / 8);
+            self.confirmed_to = self.confirmed_to.max(sent_at);
+        }
+    }
+
     /// Returns whether a number arrives for the first time. It gets a receipt in any case, since an
     /// earlier one may have been lost.
     fn take(&mut self, number: u64, floor: u64) -> bool {
@@ -363,9 +391,17 @@ impl Session {
                 Envelope { to_start, receipts: mem::take(&mut self.receipts), ..envelope() };
             messages.push(envelope.encode(&encoded(frame::encode_sign_of_life)));
         }
-        for (&number, parcel) in self.unconfirmed.iter_mut().filter(|it| it.1.repeat_at <= now) {
-            // The pauses grow, or repetitions would swamp a network that is merely slow.
-            parcel.repeat_at = now + REPEAT_TICKS.max((now - parcel.sent_at) / 2);
+
+        let (pause, mut room) = (self.pause.clamp(REPEAT_TICKS_MIN, REPEAT_TICKS_MAX), 0);
+        if !self.unconfirmed.is_empty() && self.waits_since + pause <= now {
+            (self.waits_since, self.pause, room) = (now, 2 * pause, REPEAT_BYTES);
+        }
+        for (&number, parcel) in &mut self.unconfirmed {
+            let is_missed = room > 0 || parcel.last_sent_at < self.confirmed_to;
+            if !is_missed || now < parcel.last_sent_at + REPEAT_TICKS_MIN {
+                continue;
+            }
+            (parcel.last_sent_at, room) = (now, room.saturating_sub(parcel.frame.len()));
             let envelope =
                 Envelope { to_start, number, floor, transfer: parcel.transfer, ..envelope() };
             messages.push(envelope.encode(&parcel.frame));

@@ -255,3 +255,29 @@ fn a_silent_store_is_reported_once_and_refuses_requests() {
     assert_eq!(world.send(STORES[0], STORES[1], true), None);
     world.connect();
 }
+
+#[test]
+fn a_slow_link_that_loses_nothing_gets_few_repetitions() {
+    const CALLERS: u64 = 40;
+    let mut world = World::new(1, 0);
+    let [one, two, _] = STORES;
+    world.run_until("a link", |it| {
+        it.contact(one, two) == Contact::Full && it.contact(two, one) == Contact::Full
+    });
+    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+
+    // The link carries one request per tick, and each caller sends again once its request has arrived.
+    let (mut queue, mut arrived) = (std::collections::VecDeque::new(), 0);
+    let request = || Packet::Request { id: 0, body: vec![0; 64 << 10].into() };
+    (0..CALLERS).for_each(|_| queue.extend(sender.seal(two, request()).unwrap()));
+    for _ in 0..400 {
+        queue
+            .extend(sender.tick().messages.into_iter().map(|it| it.1).filter(|it| it.len() > 1000));
+        if receiver.open(queue.pop_front().unwrap().into()).is_some() {
+            arrived += 1;
+            queue.extend(sender.seal(two, request()).unwrap());
+        }
+        receiver.tick().messages.into_iter().for_each(|(_, it)| drop(sender.open(it.into())));
+    }
+    assert!(arrived > 380, "{arrived}");
+}

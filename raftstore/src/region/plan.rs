@@ -128,6 +128,9 @@ pub(crate) fn next_step(
     }
 
     let spare = learners.iter().copied().find(|id| stays(id) && is_ready(id));
+    let candidates = || learners.iter().filter(|id| stays(id));
+    let lacks_third =
+        candidates().count() > 1 && candidates().filter(|id| is_ready(id)).count() < 2;
     // Dead voters first, since losing another one could cost us the quorum.
     let others = || voters.iter().copied().filter(|id| *id != me);
     let mut gone =
@@ -142,6 +145,8 @@ pub(crate) fn next_step(
                 gone.chain(others().find(|id| !is_ready(id))).chain(others().next_back());
             surplus.find_map(|id| change(&[(AddLearnerNode, id)]))
         }
+        // Two voters fail with either store. If they are only a step to three, the third must be ready too.
+        Ordering::Less if voters.len() == 1 && region.replicas > 2 && lacks_third => None,
         Ordering::Less => spare.and_then(|spare| change(&[(AddNode, spare)])),
         Ordering::Equal => gone.find_map(|id| change(&[(AddNode, spare?), (AddLearnerNode, id)])),
     };
@@ -245,6 +250,19 @@ mod tests {
         };
         assert_eq!(next(&[4]), Some(MemberStep::change(&[(ConfChangeKind::RemoveNode, id(5))])));
         assert_eq!(next(&[4, 5]), None);
+    }
+
+    #[test]
+    fn a_third_store_that_never_runs_does_not_make_the_second_a_voter() {
+        let mut region = region(1);
+        for start in [7, 8] {
+            join(&mut region, start, None);
+        }
+        region.change_stores(&StoreChange::Replicas(3)).expect("there are three");
+        settle(&mut region, 1, &[3]);
+        assert_eq!(voters(&region), [1]);
+        settle(&mut region, 1, &[]);
+        assert_eq!(voters(&region), [1, 2, 3]);
     }
 
     #[test]

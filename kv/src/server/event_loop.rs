@@ -296,6 +296,13 @@ impl EventLoop {
         let is_denied = password.is_none() && !trusts(peer, socket.local_addr()?);
         if is_denied {
             self.world.counters.rejected += 1;
+            // A client that has already closed its socket can't read the error.
+            if let Some(remark) = self.rejections.admit(self.world.started.elapsed()) {
+                log::warn!(
+                    "rejected the commands of {peer}, which is another account or machine, or has closed its \
+                     connection too early to tell. To serve it, set --password-file or --no-password{remark}"
+                );
+            }
             if self.world.options.tls.is_none() {
                 return socket.write_all(DENIED);
             }

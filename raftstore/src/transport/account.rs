@@ -50,7 +50,8 @@ impl Owner {
 pub fn check_support() -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let cause = match Owner::of_socket(listener.local_addr()?, None) {
-        Ok(Owner::Own) => return Ok(()),
+        Ok(Owner::Own) if !is_like_unmapped() => return Ok(()),
+        Ok(Owner::Own) => "in this user namespace, the others look like `nobody` too".to_owned(),
         Ok(_) => "the system doesn't say".to_owned(),
         Err(error) => error.to_string(),
     };
@@ -58,6 +59,13 @@ pub fn check_support() -> io::Result<()> {
         "cannot tell which account a connection comes from, which needs AF_NETLINK: {cause}"
     );
     Err(io::Error::new(io::ErrorKind::Unsupported, why))
+}
+
+/// Returns whether this process has the id that Linux reports for the accounts outside of its namespace.
+fn is_like_unmapped() -> bool {
+    let is_partial = |map: String| !map.contains(&u32::MAX.to_string());
+    geteuid().as_raw() == 65_534
+        && std::fs::read_to_string("/proc/self/uid_map").is_ok_and(is_partial)
 }
 
 #[must_use]

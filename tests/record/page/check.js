@@ -53,12 +53,13 @@ async function checkRun() {
     checkEvent(e);
   }
   if (innerWidth < 760) {
-    document.body.style.minHeight = '2000px';
+    // Without an anchor, the browser doesn't follow the text when the event above it changes its height.
+    document.body.style.cssText += 'min-height: 2000px; overflow-anchor: none';
     scrollTo(0, 300);
     press('ArrowLeft');
-    expect(scrollY > 200, 'a step scrolls to the top of the page'); // The browser may move by a line.
+    expect(scrollY === 300, `a step scrolls the page from 300 to ${scrollY}`);
     press('ArrowRight');
-    document.body.style.minHeight = '';
+    document.body.style.minHeight = document.body.style.overflowAnchor = '';
   }
   for (let e = shownAt; e >= 0; e--, press('ArrowLeft')) expect(shown() === seen[e], `event ${e} differs on the way back`);
   const chosen = Math.min(shownAt, 7);

@@ -361,7 +361,7 @@ impl Session {
         self.waits_since = now;
         // Otherwise, the receipt may be for any of the copies.
         if sent_at == last_sent_at {
-            self.pause = (2 * (now - sent_at)).max(self.pause * 7 / 8);
+            self.pause = (2 * (now - sent_at)).max(self.pause / 2);
             self.confirmed_to = self.confirmed_to.max(sent_at);
         }
     }

@@ -95,6 +95,13 @@ fn recover_warns_if_half_of_the_voters_are_missing_during_a_change() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In this seed, a repair halves a transaction, and the region's only survivor is then lost too.
+#[test]
+fn recover_follows_a_repair_whose_survivor_is_lost() {
+    let seed = 1_099_593_472_094;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 /// In these seeds, a survivor of the first of two repairs is listed among the stores that it has
 /// outlasted, or has never heard of one of their regions or merges.
 #[test]

@@ -38,9 +38,15 @@ impl LossRun<'_> {
         // The preview asks for the stores that no survivor knows.
         operator.named.extend(&self.run.lost);
         (operator.accepts_loss, operator.faults) = (true, self.rng.u8(..3));
+        let earlier = self.repairs;
         let findings = self.repeat(&mut operator)?;
 
-        let refused = || findings.regions.iter().filter(|(_, fate)| fate.is_refusal());
+        // A region can be repaired, and then be refused because its survivor is lost too.
+        let repaired = &self.sim().world().oracles().repaired[earlier..];
+        let repaired = BTreeSet::from_iter(repaired.iter().map(|it| it.region));
+        let refused = || {
+            findings.regions.iter().filter(|it| it.1.is_refusal() && !repaired.contains(&it.0.id))
+        };
         for (number, call) in self.calls.iter().enumerate().filter(|(_, it)| it.is_excused) {
             let is_served = !call.keys.iter().any(|key| refused().any(|it| it.0.contains(key)));
             self.halved.extend(is_served.then_some(number));

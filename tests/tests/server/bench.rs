@@ -8,6 +8,7 @@ use std::process::Command;
 
 use harness::processes::{ChildProcess, LONG, Ports, RedisClient, RedisReply, wait_for};
 use kv::bench::{LocalCluster, Sync};
+use raftstore::platform::is_ignored;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -214,6 +215,8 @@ fn a_run_takes_over_the_directory_of_a_killed_one_and_deletes_it_after_a_signal(
 fn the_wait_for_a_frozen_store_is_named_and_ends_after_a_signal() {
     let (dir, frozen) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let (address, log) = (frozen.local_addr().unwrap().to_string(), dir.path().join("log"));
+    // A background job of a script ignores Ctrl-C, and so do the programs that it starts.
+    let signal = if is_ignored(Signal::INT.as_raw()) { Signal::TERM } else { Signal::INT };
     for words in [["bench", "put"], ["ctl", "stores"], ["backup", "/dev/null"]] {
         let args = [words[0], words[1], "--address", &address].map(str::to_owned);
         let _ = fs::remove_file(&log);
@@ -222,7 +225,7 @@ fn the_wait_for_a_frozen_store_is_named_and_ends_after_a_signal() {
             || fs::read_to_string(&log).unwrap().contains(&format!("waiting for {address}"));
         wait_for("the notice", LONG, || has_said().then_some(())).unwrap();
 
-        process.signal(Signal::INT).unwrap();
+        process.signal(signal).unwrap();
         assert!(!wait_for("its end", LONG / 3, || process.ended()).unwrap().success());
     }
 }

@@ -11,8 +11,8 @@
 //! numbered. The sender repeats each until it has a receipt, and the receiver takes each number once.
 //!
 //! **Repetitions** must not swamp a network that is merely slow. So a frame is repeated once a later one
-//! has overtaken it. If no receipts come at all, only a few frames are, after a pause that follows the
-//! round trip, and doubles each time.
+//! has overtaken it. If no receipts come at all, only the newest frames are, after a pause that follows
+//! the round trip, and doubles each time. Their receipts then show which of the others are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,8 +109,8 @@ struct Session {
     /// Since when no receipt has come, and the pause before that counts as a loss.
     waits_since: u64,
     pause: u64,
-    /// When the latest frame with a receipt was sent.
-    confirmed_to: u64,
+    /// When the latest frame with a receipt was first sent, and its number.
+    confirmed_to: (u64, u64),
     /// The store's numbers below `floor` are refused, and so are those in `taken`.
     floor: u64,
     taken: BTreeSet<u64>,
@@ -359,10 +359,10 @@ impl Session {
         };
         self.forget(number);
         self.waits_since = now;
+        self.confirmed_to = self.confirmed_to.max((sent_at, number));
         // Otherwise, the receipt may be for any of the copies.
         if sent_at == last_sent_at {
             self.pause = (2 * (now - sent_at)).max(self.pause / 2);
-            self.confirmed_to = self.confirmed_to.max(sent_at);
         }
     }
 
@@ -396,8 +396,9 @@ impl Session {
         if !self.unconfirmed.is_empty() && self.waits_since + pause <= now {
             (self.waits_since, self.pause, room) = (now, 2 * pause, REPEAT_BYTES);
         }
-        for (&number, parcel) in &mut self.unconfirmed {
-            let is_missed = room > 0 || parcel.last_sent_at < self.confirmed_to;
+        let receipts = messages.len();
+        for (&number, parcel) in self.unconfirmed.iter_mut().rev() {
+            let is_missed = room > 0 || (parcel.last_sent_at, number) < self.confirmed_to;
             if !is_missed || now < parcel.last_sent_at + REPEAT_TICKS_MIN {
                 continue;
             }
@@ -406,6 +407,7 @@ impl Session {
                 Envelope { to_start, number, floor, transfer: parcel.transfer, ..envelope() };
             messages.push(envelope.encode(&parcel.frame));
         }
+        messages[receipts..].reverse();
         messages
     }
 }

@@ -281,3 +281,22 @@ fn a_slow_link_that_loses_nothing_gets_few_repetitions() {
     }
     assert!(arrived > 380, "{arrived}");
 }
+
+#[test]
+fn lost_receipts_do_not_hold_up_a_lost_frame() {
+    let mut world = World::new(1, 0);
+    let [one, two, _] = STORES;
+    world.run_until("a link", |it| {
+        it.contact(one, two) == Contact::Full && it.contact(two, one) == Contact::Full
+    });
+    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+
+    // Eight large frames arrive, but neither their receipts nor the ninth frame do.
+    let seal = || sender.seal(two, Packet::Request { id: 0, body: vec![0; 64 << 10].into() });
+    (0..8).for_each(|_| assert!(receiver.open(seal().unwrap().remove(0).into()).is_some()));
+    drop((receiver.tick(), seal()));
+
+    let is_new =
+        |(_, it): (_, Vec<u8>)| matches!(receiver.open(it.into()), Some(Arrival::Packet(..)));
+    assert!((0..4).flat_map(|_| sender.tick().messages).any(is_new));
+}

@@ -368,7 +368,7 @@ impl<'a> Planner<'a> {
             let is_small = left_bytes.min(right_bytes) < limit / 8
                 && left_bytes.saturating_add(right_bytes) < limit / 4 * 3
                 && right_bytes <= MERGE_BYTES_MAX;
-            let can_take = |id| right.names(id) || self.stores.is(id, |store| store.can_lead);
+            let can_take = |id| right.names(id) || self.stores.is(id, Store::is_well);
 
             let is_due = is_small && !right.is_split_by_hand && left.wanted().all(can_take);
             if is_due

@@ -266,6 +266,18 @@ fn a_merge_waits_for_memory_on_the_stores_that_lack_the_right_half() {
 }
 
 #[test]
+fn a_merge_brings_no_data_to_a_slow_store() {
+    let mut cluster = Cluster::new(2, 1);
+    cluster.book.must(&Change::SetRegionBytes(64 * MIB));
+    let [left, right] = [1, 2].map(|store| cluster.add(&[store], 3 * MIB));
+
+    for is_slow in [false, true] {
+        cluster.sicken(1, Vitals { is_slow, ..Vitals::default() }, Duration::ZERO);
+        assert_eq!(cluster.orders().contains(&Order::Merge(left, right)), !is_slow);
+    }
+}
+
+#[test]
 fn a_merge_waits_until_a_store_with_both_halves_can_hold_the_right_one_twice() {
     let mut cluster = Cluster::new(1, 1);
     cluster.book.must(&Change::SetRegionBytes(64 * MIB));

@@ -1,6 +1,6 @@
 //! Links that are cut, stores that are slow or keep failing, and what operators are told.
 
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, ClusterBackend as _};
 use harness::filter::{Drop, MessageKind, Which};
 use harness::sim::{Time, ms};
 use kv_db::Program;
@@ -66,6 +66,22 @@ fn all_stores_serve_while_one_link_is_cut() {
             [S1, S2, S3].into_iter().for_each(|store| must_serve(&mut cluster, store));
         }
     }
+}
+
+/// S3 hands over since it is leaving the region, and S2 would since it can't follow the directory.
+#[test]
+fn a_move_beside_a_cut_link_does_not_pass_the_leadership_back_and_forth() {
+    let mut cluster = started(3);
+    let region = cluster.must_split("m").id;
+    cluster.must_remove_peer(region, S1);
+    cut(&mut cluster, &[(2, 1)]);
+
+    let term = |it: &mut Cluster| it.sim_mut().unwrap().status(S2, region).unwrap().term;
+    let before = term(&mut cluster);
+    ask(&mut cluster, S1, |it, done| it.place(region, vec![S1, S2], done)).0.expect("a move");
+    cluster.run_for(4 * TIMEOUT);
+    assert_eq!(term(&mut cluster), before + 1);
+    [S1, S2, S3].into_iter().for_each(|store| must_serve(&mut cluster, store));
 }
 
 #[test]

@@ -82,6 +82,9 @@ fn a_move_beside_a_cut_link_does_not_pass_the_leadership_back_and_forth() {
     cluster.run_for(4 * TIMEOUT);
     assert_eq!(term(&mut cluster), before + 1);
     [S1, S2, S3].into_iter().for_each(|store| must_serve(&mut cluster, store));
+
+    cluster.sim_mut().unwrap().world_mut().heal();
+    cluster.must_none_peer(region, S3);
 }
 
 #[test]

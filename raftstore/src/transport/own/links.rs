@@ -11,8 +11,9 @@
 //! numbered. The sender repeats each until it has a receipt, and the receiver takes each number once.
 //!
 //! **Repetitions** must not swamp a network that is merely slow. So a frame is repeated once a later one
-//! has overtaken it. If no receipts come at all, only the newest frames are, after a pause that follows
-//! the round trip, and doubles each time. Their receipts then show which of the others are missing.
+//! has overtaken it. If no receipts come at all, only a few frames are, after a pause that follows the
+//! round trip, and doubles each time. An empty frame with a new number goes with them, so that its receipt
+//! shows which of the others are missing. A receipt for a repeated frame can't: it may be for any copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -165,14 +166,7 @@ impl Links {
             return Err(SendError::Full);
         }
 
-        if session.unconfirmed.is_empty() {
-            session.waits_since = now;
-        }
-        session.last_number += 1;
-        session.unconfirmed_bytes += frame.len();
-        let number = session.last_number;
-        let parcel = Parcel { frame: frame.clone(), transfer, sent_at: now, last_sent_at: now };
-        session.unconfirmed.insert(number, parcel);
+        let number = session.number(frame.clone(), transfer, now);
         let envelope =
             Envelope { number, floor: session.floor(), transfer, ..self.envelope(session.start) };
         drop(state);
@@ -349,6 +343,18 @@ impl Session {
         self.unconfirmed.first_key_value().map_or(self.last_number + 1, |(number, _)| *number)
     }
 
+    /// Gives a frame the next number, and keeps it until it has a receipt.
+    fn number(&mut self, frame: Bytes, transfer: u64, now: u64) -> u64 {
+        if self.unconfirmed.is_empty() {
+            self.waits_since = now;
+        }
+        self.last_number += 1;
+        self.unconfirmed_bytes += frame.len();
+        let parcel = Parcel { frame, transfer, sent_at: now, last_sent_at: now };
+        self.unconfirmed.insert(self.last_number, parcel);
+        self.last_number
+    }
+
     fn forget(&mut self, number: u64) {
         self.unconfirmed_bytes -= self.unconfirmed.remove(&number).map_or(0, |it| it.frame.len());
     }
@@ -393,11 +399,11 @@ impl Session {
         }
 
         let (pause, mut room) = (self.pause.clamp(REPEAT_TICKS_MIN, REPEAT_TICKS_MAX), 0);
-        if !self.unconfirmed.is_empty() && self.waits_since + pause <= now {
+        let is_silent = !self.unconfirmed.is_empty() && self.waits_since + pause <= now;
+        if is_silent {
             (self.waits_since, self.pause, room) = (now, 2 * pause, REPEAT_BYTES);
         }
-        let receipts = messages.len();
-        for (&number, parcel) in self.unconfirmed.iter_mut().rev() {
+        for (&number, parcel) in &mut self.unconfirmed {
             let is_missed = room > 0 || (parcel.last_sent_at, number) < self.confirmed_to;
             if !is_missed || now < parcel.last_sent_at + REPEAT_TICKS_MIN {
                 continue;
@@ -407,7 +413,11 @@ impl Session {
                 Envelope { to_start, number, floor, transfer: parcel.transfer, ..envelope() };
             messages.push(envelope.encode(&parcel.frame));
         }
-        messages[receipts..].reverse();
+        if is_silent {
+            let probe = encoded(frame::encode_sign_of_life);
+            let number = self.number(probe.clone(), 0, now);
+            messages.push(Envelope { to_start, number, floor, ..envelope() }.encode(&probe));
+        }
         messages
     }
 }

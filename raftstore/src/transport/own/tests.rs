@@ -52,6 +52,13 @@ impl World {
         world
     }
 
+    /// Returns a world without faults, whose links are up.
+    fn linked() -> World {
+        let mut world = World::new(1, 0);
+        world.connect();
+        world
+    }
+
     fn disk(&mut self, id: StoreId) -> &mut SimDisk {
         &mut self.disks[id.0 as usize - 1]
     }
@@ -247,8 +254,7 @@ fn a_removed_store_is_ignored_and_told() {
 
 #[test]
 fn a_silent_store_is_reported_once_and_refuses_requests() {
-    let mut world = World::new(1, 0);
-    world.connect();
+    let mut world = World::linked();
     let links = &world.stores[&STORES[0]].links;
     let lost = Vec::from_iter((0..3 * SILENCE_TICKS).flat_map(|_| links.tick().lost));
     assert_eq!(lost.len(), 2);
@@ -259,11 +265,8 @@ fn a_silent_store_is_reported_once_and_refuses_requests() {
 #[test]
 fn a_slow_link_that_loses_nothing_gets_few_repetitions() {
     const CALLERS: u64 = 40;
-    let mut world = World::new(1, 0);
+    let world = World::linked();
     let [one, two, _] = STORES;
-    world.run_until("a link", |it| {
-        it.contact(one, two) == Contact::Full && it.contact(two, one) == Contact::Full
-    });
     let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
 
     // The link carries one request per tick, and each caller sends again once its request has arrived.
@@ -283,20 +286,28 @@ fn a_slow_link_that_loses_nothing_gets_few_repetitions() {
 }
 
 #[test]
-fn lost_receipts_do_not_hold_up_a_lost_frame() {
-    let mut world = World::new(1, 0);
-    let [one, two, _] = STORES;
-    world.run_until("a link", |it| {
-        it.contact(one, two) == Contact::Full && it.contact(two, one) == Contact::Full
-    });
-    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+fn lost_receipts_and_lost_repetitions_do_not_hold_up_lost_frames() {
+    for mut lost_bursts in 0..3 {
+        let world = World::linked();
+        let [one, two, _] = STORES;
+        let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+        let is_new = |it: Vec<u8>| matches!(receiver.open(it.into()), Some(Arrival::Packet(..)));
 
-    // Eight large frames arrive, but neither their receipts nor the ninth frame do.
-    let seal = || sender.seal(two, Packet::Request { id: 0, body: vec![0; 64 << 10].into() });
-    (0..8).for_each(|_| assert!(receiver.open(seal().unwrap().remove(0).into()).is_some()));
-    drop((receiver.tick(), seal()));
+        // Every other one of forty large frames arrives, but no receipt does.
+        let seal = |id| sender.seal(two, Packet::Request { id, body: vec![0; 64 << 10].into() });
+        let frames = Vec::from_iter((0..40).flat_map(|id| seal(id).unwrap()));
+        let mut arrived = frames.into_iter().step_by(2).map(is_new).filter(|it| *it).count();
+        drop(receiver.tick());
 
-    let is_new =
-        |(_, it): (_, Vec<u8>)| matches!(receiver.open(it.into()), Some(Arrival::Packet(..)));
-    assert!((0..4).flat_map(|_| sender.tick().messages).any(is_new));
+        for _ in 0..20 {
+            let due = sender.tick().messages;
+            if due.len() > 10 && lost_bursts > 0 {
+                lost_bursts -= 1;
+                continue;
+            }
+            arrived += due.into_iter().map(|it| is_new(it.1)).filter(|it| *it).count();
+            receiver.tick().messages.into_iter().for_each(|(_, it)| drop(sender.open(it.into())));
+        }
+        assert_eq!((arrived, lost_bursts), (40, 0));
+    }
 }

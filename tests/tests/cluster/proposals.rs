@@ -142,7 +142,7 @@ fn survives_any_requests(seed: u64) {
     let leader = cluster.wait_leader();
     let first = cluster.status(leader).expect("it runs").region;
     let mut remaining = cluster.stores();
-    remaining.retain(|store| first.peer_on(*store).is_some_and(|peer| !peer.is_leaving));
+    remaining.retain(|store| first.stays_on(*store));
     for store in remaining {
         cluster.stop_server(store);
         cluster.start_server(store);

@@ -299,7 +299,7 @@ fn has_vote(region: &Region, store: StoreId) -> bool {
 /// Returns whether a store has a replica, or is about to get one. If the directory has yet to hear
 /// of a removal, its next plan lists that peer as leaving once more, which gives it nothing.
 fn is_placed_on(region: &Region, store: StoreId) -> bool {
-    region.has_member_on(store) || region.peer_on(store).is_some_and(|peer| !peer.is_leaving)
+    region.has_member_on(store) || region.stays_on(store)
 }
 
 #[cfg(test)]

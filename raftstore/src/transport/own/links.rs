@@ -112,6 +112,9 @@ struct Session {
     pause: u64,
     /// When the latest frame with a receipt was first sent, and its number.
     confirmed_to: (u64, u64),
+    /// When the latest empty frame was sent, and its number. It's never repeated, and its receipt doesn't
+    /// shorten the pause, since larger frames may fare worse.
+    probe: (u64, u64),
     /// The store's numbers below `floor` are refused, and so are those in `taken`.
     floor: u64,
     taken: BTreeSet<u64>,
@@ -166,7 +169,14 @@ impl Links {
             return Err(SendError::Full);
         }
 
-        let number = session.number(frame.clone(), transfer, now);
+        if session.unconfirmed.is_empty() {
+            session.waits_since = now;
+        }
+        session.last_number += 1;
+        session.unconfirmed_bytes += frame.len();
+        let number = session.last_number;
+        let parcel = Parcel { frame: frame.clone(), transfer, sent_at: now, last_sent_at: now };
+        session.unconfirmed.insert(number, parcel);
         let envelope =
             Envelope { number, floor: session.floor(), transfer, ..self.envelope(session.start) };
         drop(state);
@@ -343,23 +353,14 @@ impl Session {
         self.unconfirmed.first_key_value().map_or(self.last_number + 1, |(number, _)| *number)
     }
 
-    /// Gives a frame the next number, and keeps it until it has a receipt.
-    fn number(&mut self, frame: Bytes, transfer: u64, now: u64) -> u64 {
-        if self.unconfirmed.is_empty() {
-            self.waits_since = now;
-        }
-        self.last_number += 1;
-        self.unconfirmed_bytes += frame.len();
-        let parcel = Parcel { frame, transfer, sent_at: now, last_sent_at: now };
-        self.unconfirmed.insert(self.last_number, parcel);
-        self.last_number
-    }
-
     fn forget(&mut self, number: u64) {
         self.unconfirmed_bytes -= self.unconfirmed.remove(&number).map_or(0, |it| it.frame.len());
     }
 
     fn confirm(&mut self, number: u64, now: u64) {
+        if number == self.probe.1 {
+            self.confirmed_to = self.confirmed_to.max(self.probe);
+        }
         let Some(&Parcel { sent_at, last_sent_at, .. }) = self.unconfirmed.get(&number) else {
             return;
         };
@@ -414,9 +415,10 @@ impl Session {
             messages.push(envelope.encode(&parcel.frame));
         }
         if is_silent {
-            let probe = encoded(frame::encode_sign_of_life);
-            let number = self.number(probe.clone(), 0, now);
-            messages.push(Envelope { to_start, number, floor, ..envelope() }.encode(&probe));
+            self.last_number += 1;
+            self.probe = (now, self.last_number);
+            let envelope = Envelope { to_start, number: self.last_number, floor, ..envelope() };
+            messages.push(envelope.encode(&encoded(frame::encode_sign_of_life)));
         }
         messages
     }

@@ -299,7 +299,7 @@ fn lost_receipts_and_lost_repetitions_do_not_hold_up_lost_frames() {
         let mut arrived = frames.into_iter().step_by(2).map(is_new).filter(|it| *it).count();
         drop(receiver.tick());
 
-        for _ in 0..20 {
+        for _ in 0..30 {
             let due = sender.tick().messages;
             if due.len() > 10 && lost_bursts > 0 {
                 lost_bursts -= 1;
@@ -310,4 +310,22 @@ fn lost_receipts_and_lost_repetitions_do_not_hold_up_lost_frames() {
         }
         assert_eq!((arrived, lost_bursts), (40, 0));
     }
+}
+
+#[test]
+fn a_frame_that_never_gets_through_is_repeated_ever_more_rarely() {
+    let world = World::linked();
+    let [one, two, _] = STORES;
+    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+    sender.seal(two, Packet::Request { id: 0, body: vec![0; 64 << 10].into() }).unwrap();
+
+    let mut repetitions = 0;
+    for _ in 0..SILENCE_TICKS - 10 {
+        let (large, small): (Vec<_>, _) =
+            sender.tick().messages.into_iter().partition(|it| it.1.len() > 1000);
+        repetitions += large.len();
+        small.into_iter().for_each(|(_, it)| drop(receiver.open(it.into())));
+        receiver.tick().messages.into_iter().for_each(|(_, it)| drop(sender.open(it.into())));
+    }
+    assert!((4..=8).contains(&repetitions), "{repetitions}");
 }

@@ -1,5 +1,5 @@
 //! Three stores at cluster version 12 or 13, as the programs of releases e217fef, 3042fba, 7845498,
-//! 5b0f033 and 5034f54 each left them after `kill -9`.
+//! 5b0f033, 5034f54 and e1c60e6 each left them after `kill -9`.
 //!
 //! ```text
 //! CTL SPLIT m, MSET a 1 z 2, SESSION, ONCE id 1 INCR z
@@ -22,6 +22,7 @@ fn a_cluster_of_version_12_or_13_keeps_its_data_and_its_session() {
         ("7845498", 0, 7),
         ("5b0f033", 0, 9),
         ("5034f54", 0, 7),
+        ("e1c60e6", 0, 7),
     ] {
         let dir = unpack(release);
         let running = start_cluster(dir.path(), ClusterId(cluster), &STORES);

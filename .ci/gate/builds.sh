@@ -12,6 +12,18 @@ build_ahead() {
 
 build_release() { "${release_build[@]}"; }
 
+# Builds the server of another commit, and keeps only the program. It has its own libraries, since Cargo would mistake them for ours.
+build_commit() { # COMMIT PROGRAM
+    local source
+    source=$(realpath -m "$2.source")
+    mkdir -p "$source"
+    git archive "$1" | tar -x -C "$source"
+    CARGO_TARGET_DIR=$source/target CARGO_BUILD_BUILD_DIR=$source/target \
+        cargo build --release --locked --quiet --manifest-path "$source/Cargo.toml" --bin raftkv
+    mv "$source/target/release/raftkv" "$2"
+    rm -rf "$source"
+}
+
 # The tests, with the programs in `target/debug`. These have the assertions that a release build omits.
 profile='test'
 build_tests() { cargo test --profile "$profile" --quiet --no-run; }

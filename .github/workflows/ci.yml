@@ -21,6 +21,9 @@ jobs:
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The step `upgrade` builds the last release.
+          fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       - run: cargo install --locked cargo-deny@0.19.0
       # GitHub sets CI=true, so this installs the system packages that it needs.

@@ -12,11 +12,11 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
-use std::panic::{catch_unwind, set_hook, take_hook};
+use std::panic::{set_hook, take_hook};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -58,6 +58,10 @@ struct SimArgs {
     /// Only print a summary as JSON
     #[arg(long, conflicts_with = "hashes")]
     json: bool,
+    /// Only run the seeds with lasting trouble, and add their figures to the JSON, as `cargo compare
+    /// COMMIT sim` does. A run goes on after most failed checks
+    #[arg(long, requires_all = ["regions", "keep_going", "json"])]
+    measure: bool,
     /// Number of events to print after a failure
     #[arg(long, default_value_t = 60)]
     events: usize,
@@ -162,33 +166,30 @@ fn run(seed: u64, cuts: &Cuts) -> Result<SeedReport, Box<FailedSeed>> {
     ran
 }
 
-/// Like [`run`], but a panic is a failure like any other.
-fn run_caught(seed: u64, cuts: &Cuts) -> Result<SeedReport, Box<FailedSeed>> {
-    catch_unwind(|| chaos::run_less(seed, cuts, 0)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let what = format!("a panic: {}", text.or(panic.downcast_ref().copied()).unwrap_or(""));
-        let (script, recent) = Default::default();
-        Err(Box::new(FailedSeed { seed, cuts: cuts.clone(), what, script, recent }))
-    })
-}
-
 /// Runs all seeds in parallel, by default up to the first failure.
 fn run_all(args: &SimArgs, started: Instant) -> (Total, Vec<FailedSeed>) {
     let (first, count) = (args.first_seed(), if args.seed.is_some() { 1 } else { args.seeds });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (jobs, cuts) = (args.jobs.unwrap_or(cores).max(1), args.less.cuts());
-    let next = AtomicU64::new(first);
+    let end = if args.measure { REPAIR_SEEDS } else { u64::MAX };
+    let seeds = (first..end).filter(|seed| !args.measure || chaos::is_trouble_seed(*seed));
+    let seeds = Mutex::new(seeds.take(usize::try_from(count).unwrap_or(usize::MAX)));
     let failed = AtomicBool::new(false);
     let results = Mutex::new((Total { stores: cuts.stores, ..Total::default() }, Vec::new()));
     let work = || {
         while !failed.load(Ordering::Relaxed)
             && args.budget.is_none_or(|budget| started.elapsed() < budget)
         {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first.saturating_add(count) {
-                return;
-            }
-            let ran = if args.keep_going { run_caught(seed, &cuts) } else { run(seed, &cuts) };
+            let Some(seed) = lock(&seeds).next() else { return };
+            let ran = if args.measure {
+                let (ran, figures) = chaos::run_measured(seed, &cuts);
+                lock(&results).0.figures.insert(seed, figures);
+                ran
+            } else if args.keep_going {
+                chaos::run_caught(seed, &cuts)
+            } else {
+                run(seed, &cuts)
+            };
             let mut results = lock(&results);
             match ran {
                 Ok(report) => results.0.add(&report, args.hashes || args.seed.is_some()),
@@ -419,6 +420,8 @@ struct Total {
     steps: u64,
     faults: Injected,
     lines: BTreeMap<u64, String>,
+    /// With `--measure`, those of each seed, even if it has failed.
+    figures: BTreeMap<u64, serde_json::Value>,
 }
 
 impl Total {
@@ -548,6 +551,7 @@ impl Total {
             "seeds_per_minute": self.per_minute(took),
             "faults": self.faults,
             "too_rare": self.rare(),
+            "figures": self.figures,
         });
         writeln!(out, "{json:#}")
     }

@@ -205,6 +205,11 @@ impl Oracles {
         self.epochs.retain(|(of, _), _| *of != store);
     }
 
+    /// Returns the number of terms that have had a leader, in all regions together.
+    pub(crate) fn elections(&self) -> u64 {
+        self.leaders.len() as u64
+    }
+
     /// Returns the number of regions that splits have created.
     pub(crate) fn splits(&self) -> u64 {
         self.children.len() as u64

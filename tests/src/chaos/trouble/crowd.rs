@@ -4,9 +4,9 @@ use crossbeam::channel::Receiver;
 use kv_db::Program;
 use kv_db::command::RESPONSE_BYTES_MAX;
 use kv_db::{Answer, KvCallback, Op, OpResult, Request};
-use raftstore::{Region, RegionId, StoreId};
+use raftstore::{Region, RegionId, StoreId, Unknown};
 
-use super::{GRACE, STEP, TroubleRun, count};
+use super::{GRACE, Meter, STEP, TroubleRun, count};
 use crate::cluster::{ClusterBackend as _, SimCluster};
 use crate::time::{Time, ms};
 
@@ -97,11 +97,18 @@ impl Client {
         });
     }
 
-    fn poll(&mut self, now: Time) -> Result<(), String> {
-        let Some((sent, answer)) = &self.in_flight else { return Ok(()) };
+    fn poll(&mut self, now: Time, meter: &mut Meter) -> Result<(), String> {
+        let has_ended = |(sent, answer): &mut (Time, Receiver<Answer>)| {
+            !answer.is_empty() || now >= *sent + 4 * GRACE
+        };
+        let Some((sent, answer)) = self.in_flight.take_if(has_ended) else { return Ok(()) };
+        let (answer, late) = (answer.try_recv(), Unknown::Deadline.into());
+        let error = answer.as_ref().map_or(Some(&late), |answer| answer.as_ref().err());
+        meter.count_request(sent, now - sent, error);
+        self.latencies.push(now - sent);
+
         let (first, through) = (&self.ops[0], self.through);
-        match answer.try_recv() {
-            Err(_) if now < sent + 4 * GRACE => return Ok(()),
+        match answer {
             Err(_) => {
                 return Err(format!(
                     "a client gets no answer: {first:?} through {through:?} at {sent} us"
@@ -123,9 +130,8 @@ impl Client {
                     "a bystander gets the failure of another: {first:?} at {sent} us"
                 ));
             }
-            Ok(_) => self.latencies.push(now - sent),
+            Ok(_) => {}
         }
-        self.in_flight = None;
         Ok(())
     }
 
@@ -159,9 +165,10 @@ impl TroubleRun<'_> {
 
     fn step_crowd(&mut self, crowd: &mut [Client], may_send: bool) -> Result<(), String> {
         for _ in 0..STEP / POLL {
-            let sim = self.run.sim()?;
+            let sim = self.run.cluster.sim_mut().ok_or("not a simulation")?;
             for client in crowd.iter_mut() {
-                client.poll(sim.now())?;
+                let polled = client.poll(sim.now(), &mut self.run.meter);
+                self.run.meter.tolerate(polled)?;
                 if may_send && client.in_flight.is_none() {
                     client.send(sim);
                 }

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use raftstore::{Region, RegionId, StoreId, Unknown};
 
 use super::truth::Truth;
-use super::{GRACE, count};
+use super::{GRACE, Meter, count};
 use crate::chaos::Injected;
 use crate::chaos::regions::SPLIT_KEYS;
 use crate::cluster::{ClusterBackend as _, SimCluster};
@@ -40,6 +40,10 @@ struct Probe {
     through: StoreId,
     sent: Time,
     deadline: Time,
+    /// When the service last got it. That is later than `sent` if it had to be asked again.
+    asked: Time,
+    /// How long it has waited for the service. This leaves out the delays that the probes add.
+    latency: Time,
     /// As they were at any time since it was sent.
     regions: Vec<Arc<Region>>,
     /// Their stores shortly before that. It may still be sent to one of these.
@@ -48,7 +52,8 @@ struct Probe {
     delayed: Option<(Time, LazyAnswer)>,
 }
 
-type Replies = Arc<Mutex<BTreeMap<u64, LazyAnswer>>>;
+/// Each with the time at which it came.
+type Replies = Arc<Mutex<BTreeMap<u64, (Time, LazyAnswer)>>>;
 
 pub(super) struct Probes {
     rng: fastrand::Rng,
@@ -87,8 +92,9 @@ impl Probes {
         self.sent += 1;
         let kind = kind.unwrap_or(self.rng.u8(..if truth.regions.len() > 1 { 12 } else { 24 }));
         let request = self.draw_request(kind);
+        let mut callback = Some(self.callback(sim, through, self.sent));
         sim.with_service(through, &mut |service| {
-            service.execute([(request.clone(), callback(&self.replies, self.sent))]);
+            service.execute(callback.take().map(|callback| (request.clone(), callback)));
         });
 
         self.waiting.insert(self.sent, Probe::new(request, through, truth));
@@ -117,6 +123,7 @@ impl Probes {
         &mut self,
         sim: &mut SimCluster,
         truth: &Truth,
+        meter: &mut Meter,
         judged: &mut Injected,
     ) -> Result<(), String> {
         let mut replies = std::mem::take(&mut *self.replies.lock());
@@ -128,12 +135,17 @@ impl Probes {
             probe.note_regions(truth);
 
             let due = probe.delayed.take_if(|(at, _)| *at <= truth.now);
-            let reply = replies.remove(&id).or(due.map(|(_, read)| match read {
+            let (came, reply) = replies.remove(&id).unzip();
+            probe.latency += came.map_or(0, |came| came.saturating_sub(probe.asked));
+            let reply = reply.or(due.map(|(_, read)| match read {
                 LazyAnswer::Read(read) | LazyAnswer::LongRead(read) => read(),
                 other => other,
             }));
             match self.outcome(sim, id, &mut probe, reply) {
-                Some(outcome) => probe.judge(outcome, truth, judged)?,
+                Some(outcome) => {
+                    probe.measure(outcome.as_ref().err(), truth, meter);
+                    meter.tolerate(probe.judge(outcome, truth, judged))?;
+                }
                 None => _ = self.waiting.insert(id, probe),
             }
         }
@@ -157,21 +169,25 @@ impl Probes {
                 probe.delayed = Some((sim.now() + delay, read));
             }
             Some(LazyAnswer::Again(again)) => {
-                let mut again = Some(again);
+                probe.asked = sim.now();
+                let mut again = Some((again, self.callback(sim, probe.through, id)));
                 sim.with_service(probe.through, &mut |_| {
-                    again.take().into_iter().for_each(|again| again(callback(&self.replies, id)));
+                    again.take().into_iter().for_each(|(again, callback)| again(callback));
                 });
             }
-            None if sim.now() > probe.deadline => return Some(Err(Unknown::Deadline.into())),
+            None if sim.now() > probe.deadline => {
+                probe.latency += sim.now() - probe.asked;
+                return Some(Err(Unknown::Deadline.into()));
+            }
             None => {}
         }
         None
     }
-}
 
-fn callback(replies: &Replies, id: u64) -> KvCallback {
-    let replies = Arc::clone(replies);
-    KvCallback::deferred(move |reply| drop(replies.lock().insert(id, reply)))
+    fn callback(&self, sim: &SimCluster, through: StoreId, id: u64) -> KvCallback {
+        let (replies, clock) = (Arc::clone(&self.replies), sim.world().callback_clock(through));
+        KvCallback::deferred(move |reply| drop(replies.lock().insert(id, (clock(), reply))))
+    }
 }
 
 fn touches(request: &Request, region: &Region) -> bool {
@@ -184,8 +200,17 @@ impl Probe {
         let former_members = former.flat_map(|it| &it.peers).map(|peer| peer.store).collect();
 
         let (sent, deadline, regions) = (truth.now, truth.now + LIMIT, Vec::new());
-        let mut probe =
-            Probe { request, through, sent, deadline, regions, former_members, delayed: None };
+        let mut probe = Probe {
+            request,
+            through,
+            sent,
+            deadline,
+            regions,
+            former_members,
+            asked: sent,
+            latency: 0,
+            delayed: None,
+        };
         probe.note_regions(truth);
         probe
     }
@@ -195,6 +220,15 @@ impl Probe {
             if touches(&self.request, region) && !self.regions.contains(region) {
                 self.regions.push(Arc::clone(region));
             }
+        }
+    }
+
+    fn measure(&self, error: Option<&Error>, truth: &Truth, meter: &mut Meter) {
+        meter.count_request(self.sent, self.latency, error);
+
+        let regions: Vec<RegionId> = self.regions.iter().map(|region| region.id).collect();
+        if regions.iter().all(|id| truth.blocked_at(*id) < Some(self.sent)) {
+            meter.extend_outages(self.sent, self.latency, &regions);
         }
     }
 

@@ -79,6 +79,14 @@ impl<S: Subject> SimWorld<S> {
         self.serve(id)
     }
 
+    /// Returns a function that tells the callbacks of a store's service the time of the simulation.
+    pub(crate) fn callback_clock(&self, id: StoreId) -> impl Fn() -> Time + Send + use<S> {
+        let served = self.services.running.get(&id);
+        let (host, uptime) =
+            served.map(|it| (Arc::downgrade(&it.host), it.uptime)).unwrap_or_default();
+        move || host.upgrade().map_or(0, |host| host.now().as_micros() as Time - uptime)
+    }
+
     /// Returns the real time since 1970.
     pub fn wall_time(&self) -> Time {
         WALL_START + self.now

@@ -108,4 +108,7 @@ benches() {
     program=$(cargo bench --profile release --bench all --no-run 2>&1 | sed -n 's/.*Executable.*(\(.*\))$/\1/p')
     "$target/release/figures" compare HEAD core/commit/n3/p256/b64 'log/commit/written/p256/w64$' \
         --old "$program" --new "$program" --secs 0.1 || [ $? = 1 ]
+    # A simulator is deterministic, so it can't be worse than itself.
+    with_programs "$target/release/figures" compare HEAD sim --old "$target/debug/sim" --new "$target/debug/sim" --seeds 2 |
+        grep 'calm *| *mean latency.* 1.00 '
 }

@@ -170,6 +170,10 @@ fn a_comparison_that_cannot_run_says_why_and_exits_with_2() {
     fails("HEAD --json missing/results.json", "expected a file in an existing directory");
     fails("HEAD --old target/compare/working-tree", "copy it first");
     fails("HEAD --old true", "HEAD has none of the selected benchmarks");
+    fails("HEAD sim", "the simulator of HEAD doesn't measure");
+    fails("HEAD sim core", "can't be combined with benchmarks");
+    fails("HEAD core --seeds 5", "only apply to `cargo compare COMMIT sim`");
+    fails("HEAD sim --old true --new true", "true has printed no figures");
     write(repository.path(), "all.rs", "no Rust");
     fails("HEAD", "the benchmarks of the working tree don't build");
 }

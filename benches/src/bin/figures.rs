@@ -86,8 +86,11 @@ enum Measurement {
     /// repetition starts new processes. The CPU time is that of the whole process, so for
     /// core/propose, it includes the commits that aren't timed.
     ///
-    /// Exits with code 1 if a benchmark is slower, with 2 after an error, and otherwise with 0. If
-    /// this tool or the core doesn't compile, Cargo exits with 101.
+    /// `cargo compare COMMIT sim` runs the simulators of both sides on the same seeds instead, and
+    /// tells whether clients are served worse in any kind of lasting trouble.
+    ///
+    /// Exits with code 1 if anything is slower or worse, with 2 after an error, and otherwise with 0.
+    /// If this tool or the core doesn't compile, Cargo exits with 101.
     #[command(bin_name = "cargo compare")]
     Compare(CompareOptions),
 }

@@ -1,4 +1,4 @@
-//! Builds the benchmarks of the working tree and of a commit, for `cargo compare`.
+//! Builds the benchmarks or the simulator of the working tree and of a commit, for `cargo compare`.
 //!
 //! A commit's files are unpacked in `target/compare/source`, through an index of their own. Git then
 //! leaves the user's files alone, and only rewrites those that differ from the last commit that was
@@ -50,8 +50,9 @@ impl Checkout {
         Ok(Checkout { root: path("workspace_root")?, libraries, home, _lock: lock })
     }
 
-    /// Returns the hash of a commit. Fails unless its benchmarks can take turns.
-    pub(super) fn resolve(&self, name: &str) -> Result<String, String> {
+    /// Returns the hash of a commit. Fails unless its benchmarks can take turns, or its simulator can
+    /// measure.
+    pub(super) fn resolve(&self, name: &str, scope: Scope) -> Result<String, String> {
         output(self.git().args(["rev-parse", "--git-dir"]))
             .map_err(|why| format!("comparing with a commit needs a Git checkout: {why}"))?;
 
@@ -60,6 +61,14 @@ impl Checkout {
         };
         let hash = verify(name).and_then(|object| verify(&format!("{object}^{{commit}}")));
         let hash = hash.map_err(|_| format!("there is no commit {name:?}; see `git log`"))?;
+
+        let measures = ["grep", "--quiet", "run_measured", &hash, "--", "tests/src"];
+        if scope == Scope::Simulator && output(self.git().args(measures)).is_err() {
+            return Err(format!(
+                "the simulator of {name} doesn't measure how clients are served. Choose a later \
+                 commit, whose `sim` has --measure"
+            ));
+        }
 
         let aliases = output(self.git().args(["show", &format!("{hash}:./.cargo/config.toml")]));
         if !aliases.is_ok_and(|aliases| aliases.contains("\ncompare =")) {
@@ -134,7 +143,7 @@ impl Checkout {
         programs.iter().rev().skip(KEPT_MAX).for_each(|(_, path)| _ = fs::remove_file(path));
     }
 
-    /// Builds the benchmarks of the workspace in `source`, and returns the path of their program.
+    /// Builds the program of the workspace in `source`, and returns its path.
     fn build(
         &self,
         cargo: &mut Command,
@@ -142,7 +151,12 @@ impl Checkout {
         scope: Scope,
         name: &str,
     ) -> Result<PathBuf, String> {
-        cargo.args(["bench", "--package", "benches", "--bench", "all", "--no-run", "--locked"]);
+        let (arguments, target) = match scope {
+            // The simulator's figures don't depend on its speed, so it gets the build of `cargo sim`.
+            Scope::Simulator => ("build --package tests --features sim --bin", "sim"),
+            Scope::Core | Scope::All => ("bench --package benches --no-run --bench", "all"),
+        };
+        cargo.args(arguments.split(' ')).args([target, "--locked"]);
         cargo.current_dir(&self.root).arg("--manifest-path").arg(source.join("Cargo.toml"));
         cargo.args(["--no-default-features", "--message-format=json-render-diagnostics"]);
         if scope == Scope::All {
@@ -153,16 +167,19 @@ impl Checkout {
         cargo.env("CARGO_BUILD_BUILD_DIR", &self.libraries);
 
         let messages = output(cargo.stderr(Stdio::inherit()));
-        let messages = messages.map_err(|_| format!("the benchmarks of {name} don't build"))?;
+        let messages = messages.map_err(|_| match scope {
+            Scope::Simulator => format!("the simulator of {name} doesn't build"),
+            Scope::Core | Scope::All => format!("the benchmarks of {name} don't build"),
+        })?;
 
         for message in messages.lines().flat_map(serde_json::from_str::<Value>) {
-            if message["target"]["name"] == "all"
+            if message["target"]["name"] == target
                 && let Some(program) = message["executable"].as_str()
             {
                 return Ok(program.into());
             }
         }
-        Err(format!("Cargo has built no benchmarks for {name}"))
+        Err(format!("Cargo has built no program for {name}"))
     }
 
     /// Returns the default features of the benchmarks in `source`. A comparison draws no plots.
@@ -178,7 +195,11 @@ impl Checkout {
     /// Hashes the compiler's version and options. A kept build is of no use after they change.
     fn settings(&self, manifest: &str, scope: Scope) -> Result<u64, String> {
         let names = ["RUSTFLAGS", "RUSTC", "LINKER", "BUILD_TARGET", "CARGO_INCREMENTAL"];
-        let names = [&names[..], &["CARGO_PROFILE_RELEASE", "CARGO_PROFILE_BENCH"]].concat();
+        let profiles: &[&str] = match scope {
+            Scope::Simulator => &["CARGO_PROFILE_DEV"],
+            Scope::Core | Scope::All => &["CARGO_PROFILE_RELEASE", "CARGO_PROFILE_BENCH"],
+        };
+        let names = [&names[..], profiles].concat();
         let mut options: Vec<_> = env::vars_os().collect();
         options.retain(|(name, _)| names.iter().any(|part| name.to_string_lossy().contains(part)));
         options.sort();

@@ -1,11 +1,14 @@
-//! `cargo compare`: whether the working tree is faster or slower than a commit.
+//! `cargo compare`: whether the working tree is faster or slower than a commit, or serves worse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+
+use serde_json::Value;
 
 use crate::measure::cells::warn_if_busy;
 use crate::measure::checkout::Checkout;
@@ -13,7 +16,9 @@ use crate::measure::options::check_output;
 use crate::measure::routine;
 use crate::measure::scope::Scope;
 use crate::measure::sides::{self, Cores};
+use crate::measure::simulators::{self, FIRST_MAX};
 use crate::report::changes::{Changes, Measured};
+use crate::report::service::ServiceChanges;
 
 /// A few benchmarks of the core, the replicated log and the key-value store.
 const DEFAULT_FILTERS: [&str; 3] = [
@@ -21,6 +26,8 @@ const DEFAULT_FILTERS: [&str; 3] = [
     "^log/commit/mapped/p256/w(1|64|512)$",
     "^kv/commit/mapped/p256/w(64|512)$",
 ];
+
+const DEFAULT_TIME: Duration = Duration::from_secs(2);
 
 /// With fewer rounds, an interval is too wide for any verdict.
 const ROUNDS_MIN: u32 = 4;
@@ -57,24 +64,31 @@ pub struct CompareOptions {
     /// The commit to compare the working tree with, such as main or HEAD
     commit: String,
     /// Regular expressions for criterion's ids, such as core/commit. If all begin with core or
-    /// quorum, only the core is built [default: a few benchmarks of the core, the log and the
-    /// key-value store]
+    /// quorum, only the core is built. The word sim compares the simulators instead [default: a
+    /// few benchmarks of the core, the log and the key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
     /// Seconds for each benchmark on each side, or four times as many for kv/commit and
-    /// store/regions. Four times the seconds at least halve an interval
-    #[arg(long, default_value = "2", value_parser = seconds, allow_negative_numbers = true)]
-    secs: Duration,
-    /// Also write the ratios, intervals, verdicts and the times of each repetition to this file
+    /// store/regions. Four times the seconds at least halve an interval. With sim, the seconds
+    /// after which no further seeds start [default: 2, or no limit with sim]
+    #[arg(long, value_parser = seconds, allow_negative_numbers = true)]
+    secs: Option<Duration>,
+    /// With sim, the number of seeds [default: 160, or no limit with --secs]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
+    /// With sim, where the seeds begin, as for `sim --regions` [default: random]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(..FIRST_MAX))]
+    first: Option<u64>,
+    /// Also write the ratios, intervals, verdicts and the figures of each repetition or seed to this file
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Only build both sides, and print the paths of their programs
-    #[arg(long, conflicts_with_all = ["secs", "json"])]
+    #[arg(long, conflicts_with_all = ["secs", "seeds", "first", "json"])]
     no_run: bool,
-    /// Use this build of the commit's benchmarks, instead of building them
+    /// Use this build of the commit's benchmarks or simulator, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     old: Option<PathBuf>,
-    /// Use this build of the working tree's benchmarks, instead of building them
+    /// Use this build of the working tree's benchmarks or simulator, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     new: Option<PathBuf>,
 }
@@ -84,7 +98,7 @@ fn seconds(text: &str) -> Result<Duration, &'static str> {
     secs.map(Duration::from_secs_f64).ok_or("expected 0.001 to 86400 seconds, without a unit")
 }
 
-/// Runs `cargo compare`. The exit code is 1 if a benchmark is slower, and 2 after an error.
+/// Runs `cargo compare`. The exit code is 1 if anything is slower or worse, and 2 after an error.
 #[must_use]
 pub fn compare(options: &CompareOptions) -> ExitCode {
     run(options).unwrap_or_else(|why| {
@@ -97,6 +111,9 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
     // Builds take minutes, so each argument is checked as early as it can be.
     check_output("--json", options.json.as_deref())?;
     let scope = Scope::of(&options.filters)?;
+    if scope != Scope::Simulator && options.seeds.or(options.first).is_some() {
+        return Err("--seeds and --first only apply to `cargo compare COMMIT sim`".to_owned());
+    }
     let checkout = Checkout::open()?;
     if let (Some(old), None) = (&options.old, &options.new)
         && let Ok(own) = checkout.working_tree_program().canonicalize()
@@ -106,35 +123,74 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
     }
     let commit = match options.old {
         Some(_) => options.commit.clone(),
-        None => checkout.resolve(&options.commit)?,
+        None => checkout.resolve(&options.commit, scope)?,
     };
     let new = options.new.clone().map_or_else(|| checkout.build_working_tree(scope), Ok)?;
-    let ids = select(&new, &options.filters)?;
+    let ids = (scope != Scope::Simulator).then(|| select(&new, &options.filters)).transpose()?;
     let old = options.old.clone().map_or_else(|| checkout.build_commit(&commit, scope), Ok)?;
     checkout.prune([&old, &new]);
-    let ids = shared_with(&old, &options.commit, ids)?;
+    let ids = ids.map(|ids| shared_with(&old, &options.commit, ids)).transpose()?;
     if options.no_run {
         println!("{}\n{}", old.display(), new.display());
         return Ok(ExitCode::SUCCESS);
     }
 
+    let outcome = match ids {
+        Some(ids) => compare_benchmarks([&old, &new], ids, &commit, options)?,
+        None => compare_simulators([&old, &new], &commit, options)?,
+    };
+    println!("{}", outcome.table);
+    if let Some(path) = &options.json {
+        let written = fs::write(path, format!("{:#}\n", outcome.json));
+        written.map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok(ExitCode::from(u8::from(outcome.is_regression)))
+}
+
+struct Outcome {
+    table: String,
+    json: Value,
+    is_regression: bool,
+}
+
+fn compare_simulators(
+    programs: [&Path; 2],
+    commit: &str,
+    options: &CompareOptions,
+) -> Result<Outcome, String> {
+    let first = options.first.unwrap_or_else(|| RandomState::new().hash_one(()) % FIRST_MAX);
+    println!("simulating lasting trouble from --first {first}");
+    let changes =
+        ServiceChanges::new(simulators::run(programs, first, options.seeds, options.secs)?);
+    Ok(Outcome {
+        table: changes.table(&options.commit),
+        json: changes.json(commit, first),
+        is_regression: changes.is_any_worse(),
+    })
+}
+
+fn compare_benchmarks(
+    programs: [&Path; 2],
+    ids: Vec<String>,
+    commit: &str,
+    options: &CompareOptions,
+) -> Result<Outcome, String> {
     warn_if_busy();
+    let time = options.secs.unwrap_or(DEFAULT_TIME);
     let mut by_pace: BTreeMap<Pace, Vec<String>> = BTreeMap::new();
     for id in ids {
         by_pace.entry(Pace::of(&id)).or_default().push(id);
     }
     let mut measured = Vec::new();
     for (pace, ids) in by_pace {
-        measured.extend(measure([&old, &new], &ids, pace, options.secs * pace.weight)?);
+        measured.extend(measure(programs, &ids, pace, time * pace.weight)?);
     }
     let changes = Changes::new(&measured)?;
-
-    println!("{}", changes.table(&options.commit));
-    if let Some(path) = &options.json {
-        let written = fs::write(path, format!("{:#}\n", changes.json(&commit)));
-        written.map_err(|error| format!("{}: {error}", path.display()))?;
-    }
-    Ok(ExitCode::from(u8::from(changes.is_any_slower())))
+    Ok(Outcome {
+        table: changes.table(&options.commit),
+        json: changes.json(commit),
+        is_regression: changes.is_any_slower(),
+    })
 }
 
 /// Returns the ids that match any of the filters. Fails if a filter matches none.

@@ -22,4 +22,5 @@ pub(crate) mod routine;
 mod scope;
 pub mod scratch;
 pub mod sides;
+mod simulators;
 pub(crate) mod turn;

@@ -8,16 +8,22 @@ use regex_syntax::hir::literal::{Extractor, Literal};
 /// Each id of `benches/core.rs` begins with one of these. No other id may contain them.
 const CORE_WORDS: [&str; 2] = ["core", "quorum"];
 
-/// The benchmarks that a program has.
+/// The benchmarks that a program has, unless it is the simulator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Scope {
     Core,
     All,
+    Simulator,
 }
 
 impl Scope {
     /// Returns a scope that has every match of the filters. Without any, that is all benchmarks.
     pub(super) fn of(filters: &[String]) -> Result<Scope, String> {
+        if filters.iter().any(|filter| filter == "sim") {
+            let why = "sim compares the simulators, and can't be combined with benchmarks";
+            return if filters.len() == 1 { Ok(Scope::Simulator) } else { Err(why.to_owned()) };
+        }
+
         let is_in_core = |beginning: &Literal| {
             let text = String::from_utf8_lossy(beginning.as_bytes());
             CORE_WORDS.iter().any(|word| text.contains(word))
@@ -38,6 +44,7 @@ impl Scope {
         match self {
             Scope::Core => ", only the core",
             Scope::All => "",
+            Scope::Simulator => ", only the simulator",
         }
     }
 }

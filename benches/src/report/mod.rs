@@ -5,6 +5,7 @@ pub(crate) mod chart;
 pub mod cost;
 pub mod headline;
 pub mod ladder;
+pub(crate) mod service;
 #[cfg(feature = "store")]
 pub(crate) mod stages;
 pub(crate) mod statistics;

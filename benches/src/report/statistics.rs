@@ -38,6 +38,12 @@ impl Ratio {
     /// Divides each round's figure in `over` by that in `under`, for a table with this many ratios.
     /// Returns `None` unless there are figures, and all are positive.
     pub(crate) fn of(over: &[f64], under: &[f64], ratios: usize) -> Option<Ratio> {
+        // The ratios of a table share the risk of a miss (Bonferroni).
+        Ratio::with_risk(over, under, (1.0 - CONFIDENCE) / ratios as f64)
+    }
+
+    /// Like [`Ratio::of`], with an interval that misses the true ratio with the probability `risk`.
+    pub(crate) fn with_risk(over: &[f64], under: &[f64], risk: f64) -> Option<Ratio> {
         // As logarithms, twice and half as fast cancel out.
         let logs: Vec<f64> = over.iter().zip(under).map(|(a, b)| (a / b).ln()).collect();
         let rounds = logs.len() as f64;
@@ -46,11 +52,10 @@ impl Ratio {
             return None;
         }
 
-        // Student's interval. The ratios of a table share the risk of a miss (Bonferroni).
+        // Student's interval.
         let interval = (logs.len() > 1).then(|| {
             let squares: f64 = logs.iter().map(|log| (log - mean).powi(2)).sum();
             let standard_error = (squares / (rounds - 1.0) / rounds).sqrt();
-            let risk = (1.0 - CONFIDENCE) / ratios as f64;
             let margin = StudentsT::ppf(1.0 - risk / 2.0, rounds - 1.0) * standard_error;
             [(mean - margin).exp(), (mean + margin).exp()]
         });

@@ -97,6 +97,15 @@ impl StoreConfig {
         }
     }
 
+    /// Reduces the entries that a follower holds while it catches up to about a tenth of its memory.
+    /// Returns their size.
+    pub fn fit_memory(&mut self, memory_max: u64) -> u64 {
+        let share = (memory_max / 32).max(self.append_bytes_max);
+        self.apply_bytes_max = self.apply_bytes_max.min(share);
+        self.inflight_bytes_max = self.inflight_bytes_max.min(share.saturating_mul(2));
+        self.apply_bytes_max.saturating_add(self.inflight_bytes_max)
+    }
+
     pub(crate) fn raft<M: Machine>(
         &self,
         peer: NodeId,

@@ -184,7 +184,7 @@ impl KvNode {
             refresh: options.refresh_memory,
             heap: Arc::clone(&heap),
         };
-        machine.limit_memory(gauge, limit_entries(&mut options.node.store, options.memory_max));
+        machine.limit_memory(gauge, options.node.store.fit_memory(options.memory_max));
 
         let (reader, log, shared) = (machine.reader(), directory.reader(), machine.shared());
         let recovery = recovery_of(&directory);
@@ -337,15 +337,6 @@ fn service_options(options: &NodeOptions, machine: &mut KvMachine, seed: u64) ->
         ..Interpreter::lua()
     };
     service
-}
-
-/// Reduces the entries that a follower holds while it catches up to about a tenth of the memory.
-/// Returns their size.
-fn limit_entries(config: &mut StoreConfig, memory_max: u64) -> u64 {
-    let share = (memory_max / 32).max(config.append_bytes_max);
-    config.apply_bytes_max = config.apply_bytes_max.min(share);
-    config.inflight_bytes_max = config.inflight_bytes_max.min(share.saturating_mul(2));
-    config.apply_bytes_max.saturating_add(config.inflight_bytes_max)
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use raft::Index;
 
 use crate::store::StoreConfig;
 
-/// Lower limits would only cost messages.
-const BYTES_MIN: u64 = 4 << 20;
+/// A limit below this many full appends would only cost messages.
+const APPENDS_MIN: u64 = 4;
 
 pub(super) struct Backlog {
     /// The last index and the size of each append that has yet to be applied.
@@ -23,7 +23,8 @@ pub(super) struct Backlog {
 impl Backlog {
     pub(super) fn new(config: &StoreConfig) -> Backlog {
         let bytes_max = config.apply_bytes_max.saturating_add(config.inflight_bytes_max);
-        Backlog { appends: VecDeque::new(), bytes: 0, bytes_max: bytes_max.max(BYTES_MIN) }
+        let bytes_max = bytes_max.max(config.append_bytes_max.saturating_mul(APPENDS_MIN));
+        Backlog { appends: VecDeque::new(), bytes: 0, bytes_max }
     }
 
     /// Stops counting the appends that have been applied.

@@ -3,7 +3,7 @@
 use crossbeam::channel::Receiver;
 use kv_db::Program;
 use kv_db::command::RESPONSE_BYTES_MAX;
-use kv_db::{Answer, KvCallback, Op, OpResult, Request};
+use kv_db::{Answer, Error, KvCallback, Op, OpResult, Request};
 use raftstore::{Region, RegionId, StoreId, Unknown};
 
 use super::{GRACE, Meter, STEP, TroubleRun, count};
@@ -20,6 +20,8 @@ const MEASURE: Time = ms(300);
 enum Owed {
     Success,
     KnownOutcome,
+    /// Anything but `OOM`.
+    Room,
     Nothing,
 }
 
@@ -28,6 +30,9 @@ pub(super) struct Client {
     ops: Vec<Op>,
     is_script: bool,
     owed: Owed,
+    /// The shortest time between two requests, and the earliest for the next.
+    period: Time,
+    due: Time,
     /// With the time at which it was sent.
     in_flight: Option<(Time, Receiver<Answer>)>,
     latencies: Vec<Time>,
@@ -43,9 +48,17 @@ impl Client {
             ops,
             is_script: false,
             owed: Owed::Success,
+            period: 0,
+            due: 0,
             in_flight: None,
             latencies: Vec::new(),
         }
+    }
+
+    /// Returns a client that fills the log, but leaves no data.
+    pub(super) fn filling(through: StoreId, key: &[u8], bytes: usize) -> Client {
+        let ops = vec![Op::put(key.to_vec(), vec![b'x'; bytes]), Op::delete(key.to_vec())];
+        Client { ops, owed: Owed::Room, ..Client::writing(through, &[]) }
     }
 
     /// Returns a client whose reply is too large.
@@ -85,8 +98,17 @@ impl Client {
         Client { is_script: true, ..self }
     }
 
+    pub(super) fn paced(self, period: Time) -> Client {
+        Client { period, ..self }
+    }
+
+    pub(super) fn longest(&self) -> Time {
+        self.latencies.iter().copied().max().unwrap_or(0)
+    }
+
     fn send(&mut self, sim: &mut SimCluster) {
         let now = sim.now();
+        self.due = now + self.period;
         sim.with_service(self.through, &mut |service| {
             let (ops, (callback, answer)) = (self.ops.clone(), KvCallback::pair());
             match self.is_script {
@@ -116,7 +138,8 @@ impl Client {
             }
             Ok(Err(why))
                 if self.owed == Owed::Success
-                    || (self.owed == Owed::KnownOutcome && why.is_unknown()) =>
+                    || (self.owed == Owed::KnownOutcome && why.is_unknown())
+                    || (self.owed == Owed::Room && why == Error::OutOfMemory) =>
             {
                 return Err(format!(
                     "a bystander gets {why:?}: {first:?} through {through:?} at {sent} us"
@@ -169,7 +192,7 @@ impl TroubleRun<'_> {
             for client in crowd.iter_mut() {
                 let polled = client.poll(sim.now(), &mut self.run.meter);
                 self.run.meter.tolerate(polled)?;
-                if may_send && client.in_flight.is_none() {
+                if may_send && client.in_flight.is_none() && client.due <= sim.now() {
                     client.send(sim);
                 }
             }

@@ -34,6 +34,8 @@ pub(super) enum HalfBroken {
     Stop,
     Greed,
     LostRegion,
+    /// See [`super::unequal`].
+    Late,
 }
 
 impl HalfBroken {
@@ -56,6 +58,7 @@ impl HalfBroken {
             HalfBroken::Stop => "trouble: orderly stop",
             HalfBroken::Greed => "trouble: greedy clients",
             HalfBroken::LostRegion => "trouble: lost region",
+            HalfBroken::Late => "trouble: late store",
         }
     }
 }
@@ -77,6 +80,7 @@ impl TroubleRun<'_> {
             HalfBroken::Crashes => self.crash_repeatedly(stores[0])?,
             HalfBroken::Stop => self.stop_under_load(stores[0], stores[1])?,
             HalfBroken::Greed => self.be_greedy(&stores)?,
+            HalfBroken::Late => self.apply_late(&stores)?,
             HalfBroken::LostRegion => {
                 let lost = self.some_majority();
                 self.afflict(&lost, Ailment::Dead)?;

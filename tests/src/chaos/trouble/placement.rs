@@ -2,7 +2,8 @@
 //!
 //! The checks know less than the planner, and only demand a move that fits with [`MARGIN`] to spare.
 //!
-//! - No store exceeds its memory limit. It uses the size of its data, and 16 KiB per replica.
+//! - No store exceeds its memory limit. It uses the size of its data, and 16 KiB per replica. Only its
+//!   backlog may take the extra third, and so may the last writes in the runs that fill stores on purpose.
 //! - A removal ends within five seconds, if the regions that are on the store or planned for it
 //!   have a healthy majority and clearly fit elsewhere. Merged regions count until they retire.
 //! - The planner comes to rest, and gives a sick store neither regions nor leaders.
@@ -20,7 +21,7 @@ use kv_db::service::REGION_BYTES;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::changes::Changes;
-use super::plan::TroublePlan;
+use super::plan::{Opening, TroublePlan};
 use super::truth::Truth;
 use super::{GRACE, count};
 use crate::chaos::Injected;
@@ -51,12 +52,15 @@ impl Placement {
         &mut self,
         sim: &SimCluster,
         truth: &Truth,
+        plan: &TroublePlan,
         judged: &mut Injected,
     ) -> Result<(), String> {
+        let is_filled = matches!(plan.opening, Opening::Late | Opening::Small(_));
         for store in sim.stores() {
             if let Some((used, max)) = sim.memory_used(store).zip(sim.profile(store).memory_max) {
                 count(judged, "judged: memory of a store");
-                if used > max {
+                let data = used - sim.world().backlogs().bytes(store);
+                if used > max + max / 3 || (data > max && !is_filled) {
                     return Err(format!(
                         "a store exceeds its memory: {store:?} uses {used} of {max}"
                     ));
@@ -223,8 +227,10 @@ impl Cluster<'_> {
     /// Returns whether a region's leader is outside of the leader zone, and doesn't have to be.
     fn is_led_from_afar(&self, region: &Region, plan: &TroublePlan) -> bool {
         let is_near = |store: StoreId| self.sim.profile(store).zone == plan.leader_zone;
+        // Fewer voters can be spread over the zones without being in that one.
+        let targets = self.targets(region).filter(|_| region.voters().count() >= 3);
         self.truth.leader(region.id).is_some_and(|leader| !is_near(leader))
-            && region.voters().chain(self.targets(region)).any(is_near)
+            && region.voters().chain(targets).any(is_near)
     }
 
     fn judge_zones(&self, region: &Region) -> Result<(), String> {

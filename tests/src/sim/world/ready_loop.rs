@@ -148,6 +148,7 @@ impl<S: Subject> SimWorld<S> {
         let mut checked = Ok(());
         if let Some(batch) = &ready.batch {
             self.oracles.on_batch(id, batch);
+            self.backlogs.on_batch(id, batch);
             let leaves_one = process.voters.check(&process.store, batch);
             checked = leaves_one.map(|leaves_one| self.has_shrunk_to_one |= leaves_one);
             recording::record_entries(self.options.recorder.as_ref(), &self.subject, batch);

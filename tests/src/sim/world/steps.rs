@@ -212,6 +212,7 @@ impl<S: Subject> SimWorld<S> {
         if index == before {
             return Ok(());
         }
+        self.backlogs.on_applied(id, region, index);
         self.installed += u64::from(installs);
         let is_due = installs || index.is_multiple_of(self.options.state_every.max(1));
         let is_due = is_due && !is_damaged;

@@ -1,5 +1,7 @@
 //! Three stores' links on a simulated network. `tests/transport.rs` runs whole replicas.
 
+mod limits;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -7,14 +9,16 @@ use bytes::Bytes;
 use fastrand::Rng;
 use raft::{Body, Message, NodeId};
 
-use super::links::{Actions, Arrival, Links, SILENCE_TICKS};
+use self::limits::Queues;
+use super::links::{Actions, Arrival, Links, SILENCE_TICKS, encoded};
 use crate::codec::message::PeerMessage;
 use crate::disk::SimDisk;
 use crate::disk::sim::Crash;
 use crate::identity::Contact;
 use crate::identity::{Claim, ClusterId, Forgotten};
 use crate::region::{Epoch, Region, RegionId, StoreId};
-use crate::transport::Packet;
+use crate::transport::frame::{self, Frame};
+use crate::transport::{Packet, SendError};
 use crate::wal::Lsn;
 
 const STORES: [StoreId; 3] = [StoreId(1), StoreId(2), StoreId(3)];
@@ -28,6 +32,7 @@ struct World {
     random: Rng,
     disks: [SimDisk; 3],
     stores: BTreeMap<StoreId, Store>,
+    queues: Queues,
     /// Each message with the tick at which it arrives.
     mail: Vec<(u64, StoreId, Vec<u8>)>,
     now: u64,
@@ -39,15 +44,28 @@ struct World {
     requests: BTreeSet<u64>,
     /// The sender and the receiver of each packet that was taken.
     taken: Vec<[StoreId; 2]>,
+    /// The content of each packet that was taken, by its id.
+    contents: BTreeMap<u64, Bytes>,
 }
 
 impl World {
     fn new(seed: u64, faults: u8) -> World {
         let disks = STORES.map(|id| SimDisk::new(seed << 8 | id.0));
-        let (stores, mail, sent, requests, taken) = Default::default();
+        let (stores, mail, sent, requests, taken, queues, contents) = Default::default();
         let random = Rng::with_seed(seed);
-        let mut world =
-            World { random, disks, stores, mail, now: 0, faults, sent, requests, taken };
+        let mut world = World {
+            random,
+            disks,
+            stores,
+            queues,
+            mail,
+            now: 0,
+            faults,
+            sent,
+            requests,
+            taken,
+            contents,
+        };
         STORES.into_iter().for_each(|id| world.start(id, Lsn(0)));
         world
     }
@@ -84,59 +102,83 @@ impl World {
         self.mail.extend((!is_lost).then_some((self.now + delay, to, message)));
     }
 
-    fn carry_out(&mut self, actions: Actions) {
-        actions.messages.into_iter().for_each(|(to, message)| self.post(to, message));
+    fn carry_out(&mut self, from: StoreId, actions: Actions) {
+        actions.messages.into_iter().for_each(|(to, it)| _ = self.queues.offer(from, to, it));
     }
 
     /// Sends a request or a message of Raft, and returns its id if the link takes it.
     fn send(&mut self, from: StoreId, to: StoreId, is_request: bool) -> Option<u64> {
-        let id = self.sent.len() as u64;
-        let [sender, receiver] = [from, to].map(|store| NodeId::new(store.0).unwrap());
-        let message = Message { from: sender, to: receiver, term: id, body: Body::TimeoutNow };
-        let message =
-            PeerMessage { region: RegionId::FIRST, epoch: Epoch::default(), room: 0, message };
-        let packet = match is_request {
+        let packet = |id| match is_request {
             true => Packet::Request { id, body: Bytes::new() },
-            false => Packet::Raft(vec![message]),
+            false => raft_packet(from, to, id, Body::TimeoutNow),
         };
+        self.send_new(from, to, packet)
+    }
 
-        let messages = self.stores.get(&from)?.links.seal(to, packet).ok()?;
+    fn send_new(
+        &mut self,
+        from: StoreId,
+        to: StoreId,
+        packet: impl FnOnce(u64) -> Packet,
+    ) -> Option<u64> {
+        let id = self.sent.len() as u64;
+        self.send_packet(from, to, packet(id)).ok()?;
         self.sent.push(self.stores.get(&to).map(|store| store.claim.start()));
-        messages.into_iter().for_each(|message| self.post(to, message));
         Some(id)
     }
 
+    fn send_packet(&mut self, from: StoreId, to: StoreId, packet: Packet) -> Result<(), SendError> {
+        let links = &self.stores.get(&from).ok_or(SendError::Unknown)?.links;
+        links.seal(to, packet)?.into_iter().for_each(|it| _ = self.queues.offer(from, to, it));
+        Ok(())
+    }
+
     fn deliver(&mut self, to: StoreId, message: Vec<u8>) {
-        let Some(Store { claim, links }) = self.stores.get(&to) else { return };
-        let (from, id) = match links.open(message.into()) {
-            None => return,
-            Some(Arrival::Greeting(greeting)) => return self.carry_out(links.meet(&greeting)),
-            Some(Arrival::Packet(from, Packet::Request { id, .. })) => {
+        let Some(store) = self.stores.get(&to) else { return };
+        store.links.open(message.into()).into_iter().for_each(|it| self.take(to, it));
+    }
+
+    fn take(&mut self, to: StoreId, arrival: Arrival) {
+        let Store { claim, links } = &self.stores[&to];
+        let (from, id, content) = match arrival {
+            Arrival::Greeting(greeting) => return self.carry_out(to, links.meet(&greeting)),
+            Arrival::Packet(from, Packet::Request { id, body } | Packet::Reply { id, body })
+            | Arrival::Transfer((from, id), Frame::Piece(body)) => {
                 assert!(self.requests.insert(id), "request {id} is taken twice");
-                (from, id)
+                (from, id, body)
             }
-            Some(Arrival::Packet(from, Packet::Raft(all))) => (from, all[0].message.term),
-            Some(other) => panic!("{other:?} was never sent"),
+            Arrival::Packet(from, Packet::Raft(all)) => {
+                let content = encoded(|out| frame::encode_messages(Lsn(0), &all, out));
+                (from, all[0].message.term, content)
+            }
+            other @ Arrival::Transfer(..) => panic!("{other:?} was never sent"),
         };
         assert_eq!(self.sent[id as usize], Some(claim.start()), "packet {id} crosses a restart");
         self.taken.push([from, to]);
+        self.contents.insert(id, content);
     }
 
     /// Lets some ticks pass, in each of which one store sends a packet.
     fn run(&mut self, ticks: u64) {
         for _ in 0..ticks {
             self.now += 1;
-            let all = Vec::from_iter(self.stores.values().map(|store| store.links.tick()));
-            all.into_iter().for_each(|actions| self.carry_out(actions));
+            let all = Vec::from_iter(self.stores.iter().map(|(id, it)| (*id, it.links.tick())));
+            all.into_iter().for_each(|(id, actions)| self.carry_out(id, actions));
 
             let [from, to] = [(); 2].map(|()| STORES[self.random.usize(..3)]);
             let is_request = self.random.bool();
             self.send(from, to, is_request);
 
-            let mut due = Vec::from_iter(self.mail.extract_if(.., |(at, ..)| *at <= self.now));
-            self.random.shuffle(&mut due);
-            due.into_iter().for_each(|(_, to, message)| self.deliver(to, message));
+            (0..self.queues.rounds).for_each(|_| self.move_messages());
         }
+    }
+
+    /// Empties the transports' queues, and delivers what is due.
+    fn move_messages(&mut self) {
+        self.queues.drain().into_iter().for_each(|(to, message)| self.post(to, message));
+        let mut due = Vec::from_iter(self.mail.extract_if(.., |(at, ..)| *at <= self.now));
+        self.random.shuffle(&mut due);
+        due.into_iter().for_each(|(_, to, message)| self.deliver(to, message));
     }
 
     fn contact(&self, of: StoreId, with: StoreId) -> Contact {
@@ -157,6 +199,18 @@ impl World {
             |world: &World| STORES.iter().all(|a| STORES.iter().all(|b| is_linked(world, *a, *b)));
         self.run_until("all links are up", all);
     }
+}
+
+/// Returns a message of Raft whose term is `id`.
+fn raft_packet(from: StoreId, to: StoreId, id: u64, body: Body) -> Packet {
+    let [from, to] = [from, to].map(|store| NodeId::new(store.0).unwrap());
+    let message = Message { from, to, term: id, body };
+    Packet::Raft(vec![PeerMessage {
+        region: RegionId::FIRST,
+        epoch: Epoch::default(),
+        room: 0,
+        message,
+    }])
 }
 
 fn for_each_seed(test: fn(u64)) {
@@ -222,6 +276,7 @@ fn a_store_that_has_lost_data_exchanges_nothing_and_stops() {
         world.run(1);
 
         world.stores.remove(&victim);
+        world.queues.drain();
         world.mail.retain(|(_, to, _)| *to == victim);
         world.taken.clear();
         world.faults = 15;

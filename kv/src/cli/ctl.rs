@@ -21,10 +21,10 @@ pub struct CtlArgs {
     pub address: String,
     #[command(flatten)]
     pub connect: ConnectArgs,
-    /// For `remove`: wait until the store has been removed, which is the default
+    /// For `remove` and `set replicas`: wait until the change is complete, which is the default
     #[arg(long)]
     pub wait: bool,
-    /// For `remove`: only record the change. Keep the store until `ctl stores` no longer lists it
+    /// For `remove` and `set replicas`: only record the change. Keep a store until `ctl stores` no longer lists it
     #[arg(long, conflicts_with = "wait")]
     pub no_wait: bool,
     /// For `repair`: carry it out, although the latest writes may be lost
@@ -52,10 +52,10 @@ fn after_help() -> String {
     )
 }
 
-/// How often to check whether a store has been removed.
+/// How often to check whether a change is complete.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
 
-/// If a removal takes longer than this, we print the reason.
+/// If a change takes longer than this, we print the reason.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// A store that runs answers a transfer sooner than this.
@@ -97,6 +97,15 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
                 "the removal of store {store} is recorded, but may be incomplete. Keep its data, and repeat this \
                  command through another store"
             ));
+        })?;
+    } else if let ["CTL", command, name, count] = words[..]
+        && !args.no_wait
+        && command.eq_ignore_ascii_case("set")
+        && name.eq_ignore_ascii_case("replicas")
+        && let Ok(count) = count.parse()
+    {
+        await_voters(&mut connection, &args.address, count).inspect_err(|_| {
+            remark(&format!("the change to {count} replicas was recorded, but may be incomplete"));
         })?;
     } else if ["remove", "set", "split"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
         && let Ok(stores) = stores_after(&mut connection, &words)
@@ -149,6 +158,43 @@ fn await_removal(
                 explain(&stores, &[RESPONSE, CATCH_UP, REGIONS], &mut explained);
             }
             _ => {}
+        }
+        std::thread::sleep(LOOK_PERIOD);
+    }
+}
+
+/// Waits until each region has this many voters. It looks twice, since the other stores hear of the
+/// last step a heartbeat after their leader.
+fn await_voters(
+    connection: &mut AdminConnection,
+    address: &str,
+    count: usize,
+) -> Result<(), AskError> {
+    let is_done = |region: &str| {
+        // The bounds of a region come first, and may hold any text.
+        let voters = region.rsplit(' ').find_map(|field| field.strip_prefix("voters="));
+        voters.is_some_and(|voters| voters.split(',').count() == count)
+    };
+    let (began, mut explained, mut was_done) = (Instant::now(), BTreeSet::new(), false);
+    loop {
+        match connection.ask(&["CTL", "REGIONS"]) {
+            Ok(regions) if text(&regions).lines().all(is_done) => {
+                if std::mem::replace(&mut was_done, true) {
+                    return Ok(());
+                }
+            }
+            Err(error) if !error.is_passing() => return Err(error),
+            _ => was_done = false,
+        }
+
+        if !was_done && began.elapsed() > EXPLAIN_AFTER {
+            let now = text(&connection.ask(&["CTL", "GET", "REPLICAS"])?);
+            if now.trim_end().parse() != Ok(count) {
+                let text = format!("replicas has since been set to {}", now.trim_end());
+                return Err(AskError::Refused { address: address.to_owned(), text });
+            }
+            let stores = connection.ask(&["CTL", "STORES"]).unwrap_or_default();
+            explain(&stores, &[RESPONSE, CATCH_UP], &mut explained);
         }
         std::thread::sleep(LOOK_PERIOD);
     }

@@ -7,7 +7,6 @@
 //! ```text
 //! CTL JOIN start address    the cluster gives it an id, and adds it as a learner
 //! CTL INVITE id start       the founders, and what is known of all stores: the file `store`
-//! CTL SET REPLICAS 3        only if the cluster had fewer than three stores, and has fewer voters
 //! BACKUP JOIN               the first region, as of an entry after the one that made it a member
 //! ```
 //!
@@ -22,7 +21,6 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::Receiver;
 use raftstore::StoreId;
-use raftstore::cluster::VOTERS_MIN;
 use raftstore::disk::{self, DirDisk, Disk, WriteRoute};
 use raftstore::identity::{IdentityError, Phase, StoreFile};
 use raftstore::transport::account::is_loopback;
@@ -46,9 +44,6 @@ use crate::server::backup::Extent;
 
 /// For the cluster to add a store that it has accepted.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// From the error for more voters than stores.
-const TOO_FEW: &str = "each replica needs its own store";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
@@ -110,11 +105,7 @@ pub(super) fn join(
         _ => SocketAddr::new(ip, for_others.port()).to_string(),
     };
     let dir = DirDisk::open_with(&args.data, WriteRoute::Written)?;
-    let attempt = Attempt::begin(&dir, &mut contact, signals)?;
-    let mut record = ask_to_join(&mut contact, &address, attempt.start, signals)?;
-    if attempt.is_growing {
-        raise_voters(&mut contact, signals)?;
-    }
+    let mut record = ask_to_join(&mut contact, &address, start_number(&dir)?, signals)?;
     let store = record.store;
     let peers = Peers::from(record.addresses.clone()).with(store, address);
     note.set("listen", args.listen.clone().unwrap_or_else(|| at.to_string()));
@@ -141,37 +132,17 @@ pub(super) fn join(
     Ok(Launch { membership, clients, others })
 }
 
-/// What a store must remember if its join is interrupted.
-struct Attempt {
-    /// A random number that identifies it to the cluster.
-    start: u64,
-    /// The cluster had fewer than [`VOTERS_MIN`] stores before.
-    is_growing: bool,
-}
-
-impl Attempt {
-    /// Returns the interrupted attempt, or saves a new one.
-    fn begin(
-        dir: &DirDisk,
-        contact: &mut ClusterContact<'_>,
-        signals: &Receiver<ProcessEvent>,
-    ) -> Result<Attempt, RunError> {
-        let saved = disk::read(dir, START_FILE)?.unwrap_or_default();
-        if let Some((start, rest)) =
-            saved.split_first_chunk().filter(|(start, _)| **start != [0; 8])
-        {
-            return Ok(Attempt { start: u64::from_le_bytes(*start), is_growing: rest == [1] });
-        }
-
-        let stores = ask(contact, &["CTL", "STORES"], signals)?;
-        let stores = String::from_utf8_lossy(&stores);
-        // A store that never ran may stem from a join that has ended before the raise.
-        let counts = |line: &&str| !line.contains(" leaving=yes") && !line.contains(" started=no");
-        let staying = stores.lines().filter(counts).count();
-        let (start, is_growing) = (dir.random().max(1), (staying as u64) < VOTERS_MIN);
-        disk::replace(dir, START_FILE, &[&start.to_le_bytes()[..], &[is_growing.into()]].concat())?;
-        Ok(Attempt { start, is_growing })
+/// Returns the random number that identifies this store to the cluster: that of an interrupted
+/// attempt, or a new one, which it saves.
+fn start_number(dir: &DirDisk) -> Result<u64, RunError> {
+    let saved = disk::read(dir, START_FILE)?.unwrap_or_default();
+    if let Some(start @ 1..) = saved.first_chunk().copied().map(u64::from_le_bytes) {
+        return Ok(start);
     }
+
+    let start = dir.random().max(1);
+    disk::replace(dir, START_FILE, &start.to_le_bytes())?;
+    Ok(start)
 }
 
 fn ask(
@@ -180,23 +151,6 @@ fn ask(
     signals: &Receiver<ProcessEvent>,
 ) -> Result<Vec<u8>, RunError> {
     patiently("join", signals, is_not_ready, || Ok(contact.ask(|it| it.ask(words))?))
-}
-
-/// Records that [`VOTERS_MIN`] stores are to vote, if there are that many.
-fn raise_voters(
-    contact: &mut ClusterContact<'_>,
-    signals: &Receiver<ProcessEvent>,
-) -> Result<(), RunError> {
-    let replicas = ask(contact, &["CTL", "GET", "REPLICAS"], signals)?;
-    if String::from_utf8_lossy(&replicas).parse().is_ok_and(|count: u64| count >= VOTERS_MIN) {
-        return Ok(());
-    }
-    match ask(contact, &["CTL", "SET", "REPLICAS", &VOTERS_MIN.to_string()], signals) {
-        Err(RunError::Join(JoinError::Store(error))) if error.to_string().contains(TOO_FEW) => {
-            Ok(())
-        }
-        outcome => outcome.map(drop),
-    }
 }
 
 /// Asks the cluster for a new id, and for what is needed to connect to the other stores.

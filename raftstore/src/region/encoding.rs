@@ -7,6 +7,10 @@ use crate::codec::{CodecError, Reader, put_epoch, put_number, put_string};
 
 pub(crate) const ADDRESS_BYTES_MAX: usize = 300;
 
+/// This bit of `replicas` holds [`Region::is_chosen`]. With a field of its own, older programs would
+/// call newer data damaged, instead of getting as far as its version.
+const CHOSEN: u64 = 1 << 32;
+
 /// Writes the fields in the order of the struct.
 pub fn put_region(out: &mut Vec<u8>, region: &Region) {
     put_number(out, region.id.0);
@@ -27,7 +31,7 @@ pub fn put_region(out: &mut Vec<u8>, region: &Region) {
         nodes.iter().for_each(|id| put_number(out, id.get()));
     }
     out.push(u8::from(conf.auto_leave));
-    put_number(out, region.replicas);
+    put_number(out, region.replicas | if region.is_chosen { CHOSEN } else { 0 });
     put_number(out, region.next_store);
     put_number(out, region.version.into());
 }
@@ -57,8 +61,20 @@ impl<'a> Reader<'a> {
             auto_leave: self.flag(WHAT)?,
         };
         let (replicas, next_store) = (self.number(WHAT)?, self.number(WHAT)?);
+        let (replicas, is_chosen) = (replicas & !CHOSEN, replicas & CHOSEN != 0);
         let version = self.version()?;
-        Ok(Region { id, start_key, end_key, epoch, peers, conf, replicas, next_store, version })
+        Ok(Region {
+            id,
+            start_key,
+            end_key,
+            epoch,
+            peers,
+            conf,
+            replicas,
+            is_chosen,
+            next_store,
+            version,
+        })
     }
 
     pub(crate) fn address(&mut self) -> Result<String, CodecError> {
@@ -80,6 +96,7 @@ mod tests {
     fn a_region_round_trips() {
         let mut region = Region::first(&[StoreId(1), StoreId(2), StoreId(300)]);
         region.end_key = b"m".to_vec();
+        region.is_chosen = true;
         region.peers[1].is_leaving = true;
         region.peers[2].address = "host:1".to_owned();
         region.conf.learners = region.conf.voters.split_off(2);

@@ -4,6 +4,9 @@
 //! as learners. After catching up, a learner can replace a voter in a single step, through a
 //! joint configuration (T§4.2.1).
 //!
+//! Unless `replicas` was chosen, a leader with fewer than three voters makes it three, as soon as three
+//! staying stores are ready. That is one change, and [`Region::change_members`] then records the number.
+//!
 //! No step leads to voters of which only a minority is ready. They could commit nothing, not even
 //! the change that would undo the step.
 
@@ -13,6 +16,7 @@ use raft::{ConfChange, ConfChangeKind, ConfChangeSingle, NodeId};
 
 use super::Region;
 use super::is_quorum;
+use crate::cluster::VOTERS_MIN;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
@@ -127,10 +131,13 @@ pub(crate) fn next_step(
         return change(&[(AddLearnerNode, new)]);
     }
 
-    let spare = learners.iter().copied().find(|id| stays(id) && is_ready(id));
-    let candidates = || learners.iter().filter(|id| stays(id));
-    let lacks_third =
-        candidates().count() > 1 && candidates().filter(|id| is_ready(id)).count() < 2;
+    let is_able = |id: &NodeId| stays(id) && (*id == me || is_ready(id));
+    let spares = || learners.iter().copied().filter(is_able);
+    let spare = spares().next();
+    // Two voters fail with either store, so the second only gets its vote together with the third.
+    let missing =
+        (VOTERS_MIN as usize).saturating_sub(voters.iter().filter(|id| is_able(id)).count());
+    let can_grow = region.may_grow() && (1..=spares().count()).contains(&missing);
     // Dead voters first, since losing another one could cost us the quorum.
     let others = || voters.iter().copied().filter(|id| *id != me);
     let mut gone =
@@ -140,13 +147,12 @@ pub(crate) fn next_step(
             let next = others().find(|id| stays(id) && is_ready(id));
             next.map(MemberStep::Transfer).or_else(|| change(&[(AddNode, spare?)]))
         }
+        _ if can_grow => change(&Vec::from_iter(spares().take(missing).map(|id| (AddNode, id)))),
         Ordering::Greater => {
             let mut surplus =
                 gone.chain(others().find(|id| !is_ready(id))).chain(others().next_back());
             surplus.find_map(|id| change(&[(AddLearnerNode, id)]))
         }
-        // Two voters fail with either store. If they are only a step to three, the third must be ready too.
-        Ordering::Less if voters.len() == 1 && region.replicas > 2 && lacks_third => None,
         Ordering::Less => spare.and_then(|spare| change(&[(AddNode, spare)])),
         Ordering::Equal => gone.find_map(|id| change(&[(AddNode, spare?), (AddLearnerNode, id)])),
     };
@@ -168,7 +174,8 @@ mod tests {
     }
 
     fn region(stores: u64) -> Region {
-        Region::first(&(1..=stores).map(StoreId).collect::<Vec<_>>())
+        let founders: Vec<StoreId> = (1..=stores).map(StoreId).collect();
+        Region { version: crate::VERSION, ..Region::first(&founders) }
     }
 
     fn join(region: &mut Region, start: u64, replaces: Option<u64>) {
@@ -258,11 +265,10 @@ mod tests {
         for start in [7, 8] {
             join(&mut region, start, None);
         }
-        region.change_stores(&StoreChange::Replicas(3)).expect("there are three");
         settle(&mut region, 1, &[3]);
-        assert_eq!(voters(&region), [1]);
+        assert_eq!((voters(&region), region.replicas), (vec![1], 1));
         settle(&mut region, 1, &[]);
-        assert_eq!(voters(&region), [1, 2, 3]);
+        assert_eq!((voters(&region), region.replicas), (vec![1, 2, 3], 3));
     }
 
     #[test]
@@ -334,6 +340,14 @@ mod tests {
 
             settle(&mut region, leader, &[]);
             assert!(is_done(&region), "seed {seed}: {region:?}");
+
+            // The choice only lasts if it was more than the removals required.
+            let is_spent = region.peers.len() as u64 == replicas;
+            let leader = region.conf.voters[0].get();
+            (1..=3).for_each(|start| join(&mut region, start, None));
+            settle(&mut region, leader, &[]);
+            let expected = if is_spent { replicas.max(VOTERS_MIN) } else { replicas };
+            assert_eq!(region.conf.voters.len() as u64, expected, "seed {seed}: {region:?}");
         }
         assert!(waits > 100, "only {waits} changes had to wait");
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::{PAUSE, Replica};
-use crate::cluster::{StoreChange, StoreChangeError, VOTERS_MIN};
+use crate::cluster::{StoreChange, StoreChangeError};
 use crate::machine::Unknown;
 use crate::region::StoreId;
 use crate::state::{Freshness, ReplicaError, State};
@@ -73,9 +73,10 @@ impl<S: State> Replica<S> {
     /// `replaces` is set, that store is removed. If another store already has this address, you get
     /// [`ReplicaError::AddressInUse`]; to take it over, stop that store and pass it as `replaces`.
     ///
-    /// The third store raises the number of voters to three.
+    /// Once three stores are ready, all three vote, unless [`StoreChange::Replicas`] has chosen fewer.
     pub fn admit(&self, address: &str, replaces: Option<u64>) -> Result<Vec<u8>, ReplicaError> {
-        let before = block_on(self.service.read_region(Freshness::Linearizable))?;
+        // After this, the local list has all stores that were admitted earlier.
+        block_on(self.service.read_region(Freshness::Linearizable))?;
         let (mut known, replaces) = (self.stores(), replaces.map(StoreId));
         known.retain(|store| !store.is_leaving);
         if let Some(store) = replaces.filter(|id| known.iter().all(|store| store.id != *id)) {
@@ -88,26 +89,8 @@ impl<S: State> Replica<S> {
             return Err(ReplicaError::AddressInUse { store: old.id, address });
         }
 
-        // A store that never ran may stem from a call that a crash has cut short before the raise.
-        let staying = before.peers.iter().filter(|it| !it.is_leaving && self.node.has_run(it));
-        let is_growing = (staying.count() as u64) < VOTERS_MIN;
-
         let store = StoreId(self.change_stores(&StoreChange::Join { start, address, replaces })?);
-        let raised = if is_growing { self.raise_voters().map_err(cause) } else { Ok(()) };
-        raised
-            .and_then(|()| self.ticket(store, start))
-            .map_err(|why| ReplicaError::NoTicket { store, why })
-    }
-
-    /// Records that [`VOTERS_MIN`] stores are to vote, if there are that many.
-    fn raise_voters(&self) -> Result<(), ReplicaError> {
-        if block_on(self.service.read_region(Freshness::Linearizable))?.replicas >= VOTERS_MIN {
-            return Ok(());
-        }
-        match block_on(self.service.start_change(&StoreChange::Replicas(VOTERS_MIN))) {
-            Ok(_) | Err(ReplicaError::Stores(StoreChangeError::TooFew { .. })) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.ticket(store, start).map_err(|why| ReplicaError::NoTicket { store, why })
     }
 
     /// Waits until a new store is a member, and returns its record and the state.

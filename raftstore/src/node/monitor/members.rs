@@ -46,7 +46,10 @@ impl MemberWatch {
                 voters.join(", ")
             ))
         };
-        stores.into_iter().filter_map(describe).collect()
+        let raise = (!new.is_chosen && new.id == RegionId::FIRST && new.replicas > old.replicas).then(|| {
+            format!("replicas is now {}, since that many stores are ready and no other number was chosen", new.replicas)
+        });
+        stores.into_iter().filter_map(describe).chain(raise).collect()
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use raft::{Applied, Apply, Entries, Index, LogId};
 
 use crate::command::{StateCheck, is_housekeeping};
-use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange, SPLIT_START};
+use crate::machine::{Callback, Effects, Machine, Refusal, ReplicaChange, Room, SPLIT_START};
 use crate::region::{Region, RegionId, StoreId, is_of_repair};
 use crate::snapshot::SnapshotSource;
 
@@ -102,6 +102,8 @@ pub struct AppliedReport {
     pub(crate) durable: Index,
     /// The amount of log to retain for followers, if it has changed.
     pub(crate) log_bytes_max: Option<u64>,
+    /// [`Machine::room`], if it has changed.
+    pub(crate) room: Option<Room>,
     /// The end of a newly installed snapshot.
     pub(crate) installed: Option<LogId>,
     /// Whether there were entries other than compactions and the steps of checks.
@@ -149,6 +151,7 @@ impl AppliedReport {
             effects: Effects::default(),
             durable,
             log_bytes_max: None,
+            room: None,
             installed: None,
             has_writes: false,
             check: None,
@@ -200,6 +203,8 @@ pub struct Applier<M: Machine> {
     log_bytes_durable: u64,
     /// [`Machine::checkpoint_number`] as of the last tick.
     checkpoint_number: Option<u64>,
+    /// As last reported.
+    room: Room,
 }
 
 impl<M: Machine> Applier<M> {
@@ -216,6 +221,7 @@ impl<M: Machine> Applier<M> {
             is_halted: false,
             log_bytes_durable: 0,
             checkpoint_number: None,
+            room: Room::default(),
         }
     }
 
@@ -292,6 +298,12 @@ impl<M: Machine> Applier<M> {
         if M::CAN_SPLIT { self.machine.replica_changes(self.store) } else { Vec::new() }
     }
 
+    fn room_change(&mut self) -> Option<Room> {
+        let room = Some(self.machine.room()).filter(|room| *room != self.room)?;
+        self.room.clone_from(&room);
+        Some(room)
+    }
+
     fn view(&mut self, region: RegionId) -> Option<AppliedReport> {
         let durable = self.regions.get(&region)?.durable;
         let view = if self.is_halted { None } else { self.machine.snapshot(region) };
@@ -366,6 +378,7 @@ impl<M: Machine> Applier<M> {
         if !self.is_halted {
             report.durable = self.moved(region, applied);
             report.applied = Some(apply.done());
+            report.room = self.room_change();
         }
         reports.push(report);
     }
@@ -428,9 +441,13 @@ impl<M: Machine> Applier<M> {
             return reports.push(report);
         }
 
-        let replicas = self.replica_changes();
-        if !replicas.is_empty() {
-            reports.push(AppliedReport { replicas, ..AppliedReport::new(RegionId::FIRST, 0) });
+        let (replicas, room) = (self.replica_changes(), self.room_change());
+        if !replicas.is_empty() || room.is_some() {
+            reports.push(AppliedReport {
+                replicas,
+                room,
+                ..AppliedReport::new(RegionId::FIRST, 0)
+            });
         }
 
         let number = self.machine.checkpoint_number();

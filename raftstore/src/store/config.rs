@@ -21,8 +21,8 @@ pub struct StoreConfig {
     pub append_bytes_max: u64,
     /// Maximum number of unacknowledged appends per follower.
     pub inflight_max: usize,
-    /// The same in bytes. A follower that has more than this plus `apply_bytes_max` to apply ignores
-    /// further entries.
+    /// The same in bytes. A store that has received more than this plus `apply_bytes_max` to apply,
+    /// in all its regions, ignores further entries.
     pub inflight_bytes_max: u64,
     /// Maximum size of the committed entries waiting to be applied, per region.
     pub apply_bytes_max: u64,

@@ -270,6 +270,7 @@ impl<M: Machine> Store<M> {
         let Some(mut group) = self.groups.remove(&id) else { return };
         group.close();
         self.pending -= group.counted;
+        self.backlog.count(&mut group.unapplied, <_>::default());
         self.liveness.remove(group.region());
         self.lists.stop_ticks(&mut group);
         self.lists.offer(List::Changed, &mut group, self.now);

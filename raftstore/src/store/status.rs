@@ -46,8 +46,6 @@ pub struct RegionStatus {
     pub pending_proposals: usize,
     /// Not confirmed yet.
     pub pending_reads: usize,
-    /// The size of the entries that it has received, but not applied yet.
-    pub backlog_bytes: u64,
     /// Empty on other stores than the leader.
     pub members: Arc<[MemberStatus]>,
 }
@@ -81,6 +79,8 @@ pub struct DiskStatus {
     pub pause_micros: u64,
     /// The size of all entries since the start.
     pub written_bytes: u64,
+    /// The size of the entries that the store holds in memory until it has applied them.
+    pub backlog_bytes: u64,
 }
 
 /// Counters of a store, starting at 0 on each startup.

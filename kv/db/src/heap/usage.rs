@@ -44,12 +44,18 @@ pub(crate) struct Usage {
     pub(super) grown: u64,
     /// How much the data has grown during the views.
     pub(super) added: u64,
+    /// The entries that have yet to be applied, if they are known.
+    pub(super) backlog: u64,
 }
 
 impl Usage {
-    /// Returns what would be in use without any view.
+    pub(crate) fn with_backlog(self, backlog: u64) -> Usage {
+        Usage { backlog, ..self }
+    }
+
+    /// Returns what would be in use without any view or backlog.
     pub(crate) fn lasting(&self) -> u64 {
-        self.used - self.grown
+        (self.used - self.grown).saturating_sub(self.backlog)
     }
 
     pub(crate) fn is_full(&self) -> bool {

@@ -169,7 +169,6 @@ mod tests {
             compacted: 0,
             pending_proposals: 0,
             pending_reads: 0,
-            backlog_bytes: 0,
             members: Arc::default(),
         }
     }

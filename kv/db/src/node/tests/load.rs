@@ -95,6 +95,9 @@ fn a_few_expired_keys_only_hurry_a_sweep_if_memory_is_short() {
     struct Sweeps(AtomicU64);
     impl Listener for Sweeps {
         fn on_unlock(&self, _: RegionId) {}
+        fn room(&self) -> raftstore::machine::Room {
+            <_>::default()
+        }
         fn on_change(&self, _: &[RegionId]) {}
         fn on_forwarded(&self, _: u64, _: crate::Response) {}
         fn on_term(&self, _: RegionId, _: raft::Term) {}

@@ -18,10 +18,10 @@ use crate::types::{NAMED_MAX, NodeId, Snapshot, SnapshotMeta, Term};
 /// Sends a snapshot to `to`. Returns false if the follower wasn't active recently, or there's no
 /// snapshot that is recent enough.
 pub(crate) fn send(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
-    if !pr.recent_active {
-        return false;
-    }
+    pr.recent_active && offer(server, pr, to)
+}
 
+fn offer(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
     // Without a suitable snapshot, we try again after the next reply to a heartbeat.
     let needed = server.log.terms.compacted.index.max(pr.next);
     let snapshot = match server.log.storage().snapshot() {
@@ -49,6 +49,16 @@ pub(crate) fn send(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
 #[cold]
 pub(crate) fn send_if_needed(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
     pr.needs_snapshot && send(server, pr, to)
+}
+
+/// Sends a snapshot although the log may still have the entries that `to` needs.
+pub(crate) fn send_unasked(server: &mut Server, leader: &mut Leader, to: NodeId) {
+    let Some(pr) = leader.progress.get_mut(to).filter(|_| to != server.config.id) else { return };
+    if !matches!(pr.flow, Flow::Snapshot { .. }) {
+        pr.become_probe();
+        pr.paused = true;
+        offer(server, pr, to);
+    }
 }
 
 /// Notes whether `to` can use this snapshot, and returns whether to send it. A follower ignores one

@@ -57,6 +57,11 @@ pub(crate) enum JoinError {
     Invitation(#[from] IdentityError),
     #[error("the cluster has not added store {0} yet. Make sure that it has a leader")]
     NotAdded(StoreId),
+    #[error(
+        "each store of this cluster needs about {} MiB of memory, but --max-memory is {} MiB here. Raise it, or first \
+         split the cluster's data with `raftkv ctl set region-bytes auto`", .needed >> 20, .max >> 20
+    )]
+    TooSmall { needed: u64, max: u64 },
 }
 
 /// Joins the cluster of the store at `cluster`, and sets up the data directory.
@@ -104,6 +109,7 @@ pub(super) fn join(
         (None, Some(address)) if !for_others.ip().is_unspecified() => address.clone(),
         _ => SocketAddr::new(ip, for_others.port()).to_string(),
     };
+    check_memory(&mut contact, args.serve.memory_max(1)?, signals)?;
     let dir = DirDisk::open_with(&args.data, WriteRoute::Written)?;
     let mut record = ask_to_join(&mut contact, &address, start_number(&dir)?, signals)?;
     let store = record.store;
@@ -151,6 +157,29 @@ fn ask(
     signals: &Receiver<ProcessEvent>,
 ) -> Result<Vec<u8>, RunError> {
     patiently("join", signals, is_not_ready, || Ok(contact.ask(|it| it.ask(words))?))
+}
+
+/// Refuses to download a first region that this store can't hold. A full store with the same limit may
+/// be somewhat above it, and must still be replaceable.
+fn check_memory(
+    contact: &mut ClusterContact<'_>,
+    max: u64,
+    signals: &Receiver<ProcessEvent>,
+) -> Result<(), RunError> {
+    let number = |reply: Vec<u8>, name: &str| {
+        let reply = String::from_utf8_lossy(&reply);
+        reply.split_whitespace().find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok())
+    };
+    let data = number(ask(contact, &["CTL", "REGIONS", ""], signals)?, "bytes=").unwrap_or(0);
+    let used = number(ask(contact, &["INFO", "memory"], signals)?, "used_memory:").unwrap_or(0);
+
+    // Keys take up to half more than their size. The rest of what that store uses is for other things.
+    match used.min(data + data / 2) {
+        needed if needed > max.saturating_add(max / 4) => {
+            Err(JoinError::TooSmall { needed, max }.into())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Asks the cluster for a new id, and for what is needed to connect to the other stores.

@@ -369,6 +369,8 @@ impl EventLoop {
             }
             if matches!(answer, Err(Error::Refused(_))) {
                 cause = super::unfounded_cause(&*self.world.backend).or(cause);
+            } else if answer == Err(Error::OutOfMemory) {
+                cause = self.world.backend.why_full();
             }
             if let Some(rest) = connection.complete(&mut self.world, answer, cause.as_deref()) {
                 self.expect(slot, &mut connection, rest);

@@ -71,11 +71,13 @@ impl Watched {
 
 impl ReplyContext<'_> {
     pub(crate) fn error(&mut self, error: &Error, is_write: bool) {
-        let mut text = error_text(error, is_write);
-        if let Some(cause) = self.cause {
-            text = format!("{text}. {cause}");
-        }
+        let text = self.error_text(error, is_write);
         self.output.writer(self.version).error(&text);
+    }
+
+    pub(crate) fn error_text(&self, error: &Error, is_write: bool) -> String {
+        let text = error_text(error, is_write);
+        self.cause.map_or(text.clone(), |cause| format!("{text}. {cause}"))
     }
 }
 

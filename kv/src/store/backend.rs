@@ -109,6 +109,10 @@ impl Backend for StoreBackend {
         self.node.node().has_left()
     }
 
+    fn why_full(&self) -> Option<String> {
+        self.node.service().why_full()
+    }
+
     fn why_unfounded(&self) -> Option<String> {
         let reasons = Vec::from_iter(self.node.node().awaited_founders().into_values());
         (!reasons.is_empty()).then(|| reasons.join("; "))

@@ -49,6 +49,11 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    /// Returns the most that keys and values of this size take.
+    pub(crate) fn with_overhead(bytes: u64) -> u64 {
+        bytes + bytes / KEY_OVERHEAD
+    }
+
     pub(crate) fn with_backlog(self, backlog: u64) -> Usage {
         Usage { backlog, ..self }
     }

@@ -15,7 +15,6 @@ use std::mem;
 
 use bytes::Bytes;
 use kv_db::command::remedy::Remedy;
-use kv_db::redis::reply::error_text;
 
 use super::{Pipeline, ReplyStep};
 use crate::answer::{Answer, Error};
@@ -35,7 +34,8 @@ pub(super) struct Parts {
 /// What the current request is.
 #[derive(Debug, PartialEq, Eq)]
 enum Stage {
-    Probe(Error),
+    /// After this error, with its reply.
+    Probe(Error, Bytes),
     Sifted,
     AfterDeletes,
     OneByOne,
@@ -77,12 +77,13 @@ impl Pipeline {
 
         self.put_commands(commands);
         let needs_probe = lacks_memory(&why) && self.ops.iter().any(|op| old_value(op).is_some());
-        self.parts = Some(Box::new(Parts { stage: Stage::Probe(why), later }));
+        let refusal = Bytes::from(format!("-{}\r\n", to.error_text(&why, true)));
+        self.parts = Some(Box::new(Parts { stage: Stage::Probe(why, refusal), later }));
         needs_probe || self.sift(Ok(Response::default()), to)
     }
 
     pub(super) fn is_probing(&self) -> bool {
-        self.parts.as_ref().is_some_and(|parts| matches!(parts.stage, Stage::Probe(_)))
+        self.parts.as_ref().is_some_and(|parts| matches!(parts.stage, Stage::Probe(..)))
     }
 
     /// Returns the probe, if that is the next request.
@@ -94,7 +95,7 @@ impl Pipeline {
     /// Refuses the commands that add data. Returns whether any request is left.
     pub(super) fn sift(&mut self, probed: Answer, to: &mut ReplyContext<'_>) -> bool {
         let stage = self.parts.as_mut().map(|parts| mem::replace(&mut parts.stage, Stage::Sifted));
-        let (Some(Stage::Probe(why)), Ok(probed)) = (stage, probed) else {
+        let (Some(Stage::Probe(why, refusal)), Ok(probed)) = (stage, probed) else {
             return self.go_one_by_one();
         };
 
@@ -107,7 +108,6 @@ impl Pipeline {
             Some(_) => true,
         };
 
-        let refusal = Bytes::from(format!("-{}\r\n", error_text(&why, true)));
         let mut commands = self.take_commands();
         for command in &mut commands {
             if command.1.iter().filter(|op| !may_pass(op)).count() > 0 {

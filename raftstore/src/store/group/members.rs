@@ -60,6 +60,13 @@ impl MemberWatch {
         self.wish = Some(Box::new((step, deadline)));
     }
 
+    /// Notes a reply that Raft doesn't get to see.
+    pub(crate) fn hear(&mut self, id: NodeId) {
+        if let Some(((at, _), now)) = self.heard.get_mut(&id).zip(self.last_look) {
+            *at = now;
+        }
+    }
+
     /// Empty on followers.
     pub(crate) fn status(&self) -> Arc<[MemberStatus]> {
         Arc::clone(&self.members)

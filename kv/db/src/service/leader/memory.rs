@@ -1,10 +1,25 @@
 //! Decides what fits into the memory of this store and of the others.
+//!
+//! With several regions, each store says in its beats whether it is full. Before the first split, all
+//! stores hold the same data, so a leader needn't wait for that news. It compares its own use with
+//! their limits, also while they lag or are down:
+//!
+//! | a store with a lower limit | when the data exceeds that |
+//! |---|---|
+//! | votes | Writes that may add data are refused. |
+//! | is a learner | It gets no more of the data, until that fits with an eighth to spare. |
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 use raftstore::machine::Room;
 use raftstore::store::RegionStatus;
+use raftstore::{RegionId, StoreId};
 
 use super::Leader;
 use crate::command::answer::Error;
+use crate::heap::usage::Usage;
+use crate::service::health::table::HealthTable;
 
 /// A leader's backlog may take this fraction of its free memory. Once applied, small keys take about
 /// nine times their size in the log.
@@ -14,16 +29,30 @@ const BACKLOG: u64 = 16;
 /// nothing while it applies.
 const FREE_MIN: u64 = 16;
 
+#[derive(Default)]
+pub(super) struct Smaller {
+    /// Some store has a lower limit than this one, and the cluster has yet to split.
+    exist: AtomicBool,
+    /// See [`Room::small_stores`].
+    outgrown: Mutex<Vec<StoreId>>,
+}
+
 impl Leader {
+    /// Takes note of the limits after a beat. With equal ones, writes then need no look at them.
+    pub(crate) fn review_limits(&self) {
+        self.smaller.exist.store(!self.lower_limits().is_empty(), Ordering::Relaxed);
+    }
+
     /// Checks that all voters of a region have memory for a request.
     pub(super) fn check_memory(&self, status: &RegionStatus, request: &[u8]) -> Result<(), Error> {
         let context = &self.context;
-        let is_other_full = context.shared.has_directory() && {
+        let is_other_full = if context.shared.has_directory() {
             let (health, now) = (context.health().lock(), context.now());
-            status
-                .region
-                .voters()
-                .any(|store| store != context.store() && health.is_full(store, now))
+            let mut voters = status.region.voters();
+            voters.any(|store| store != context.store() && health.is_full(store, now))
+        } else {
+            let votes = |store| status.region.voters().any(|voter| voter == store);
+            self.smaller_stores().into_iter().any(|(store, max)| votes(store) && self.exceeds(max))
         };
         if is_other_full {
             self.admission.check_when_full(request)
@@ -33,10 +62,74 @@ impl Leader {
     }
 
     pub(crate) fn room(&self) -> Room {
-        let memory = &self.admission.memory;
+        let (memory, smaller) = (&self.admission.memory, self.smaller_stores());
         let mut room = Room::default();
-        let free = memory.max.saturating_sub((memory.used)());
-        room.backlog_bytes_max = free.max(memory.max / FREE_MIN) / BACKLOG;
+        let outgrown = &mut *self.smaller.outgrown.lock();
+        let is_outgrown = |&&(store, max): &&(StoreId, u64)| {
+            self.exceeds(if outgrown.contains(&store) { max / 8 * 7 } else { max })
+        };
+        room.small_stores = smaller.iter().filter(is_outgrown).map(|(store, _)| *store).collect();
+        self.log_outgrown(room.small_stores.iter().filter(|store| !outgrown.contains(store)));
+        outgrown.clone_from(&room.small_stores);
+
+        // The stores that still get entries apply them even while this one doesn't.
+        let following = smaller.iter().filter(|(store, _)| !outgrown.contains(store));
+        let max = following.map(|(_, max)| *max).min().unwrap_or(memory.max);
+        room.backlog_bytes_max = max.saturating_sub((memory.used)()).max(max / FREE_MIN) / BACKLOG;
         room
     }
+
+    /// Returns the sentence that names the cause of [`Error::OutOfMemory`], as this store knows it.
+    pub(crate) fn why_full(&self) -> Option<String> {
+        let (context, first) = (&self.context, self.context.host.status(RegionId::FIRST)?);
+        let (health, now) = (context.health().lock(), context.now());
+        let max = |store| health.report(store).map_or(u64::MAX, |it| it.memory_max);
+
+        let stores = first.region.peers.iter().map(|peer| peer.store);
+        let store = match context.shared.has_directory() {
+            true => stores.max_by_key(|it| (health.is_full(*it, now), load(&health, *it))),
+            false => first.region.voters().min_by_key(|it| (max(*it), Some(*it) != first.leader)),
+        };
+        store.map(|store| format!("The full store is store {store}"))
+    }
+
+    fn log_outgrown<'a>(&self, stores: impl Iterator<Item = &'a StoreId>) {
+        for store in stores {
+            let first = self.context.host.status(RegionId::FIRST);
+            if first.is_some_and(|it| {
+                it.leader == Some(self.context.store()) && it.region.voters().all(|id| id != *store)
+            }) {
+                log::warn!(
+                    "the data exceeds the --max-memory of store {store}, so that learner gets no more of it, and no vote. Raise its limit, or remove it"
+                );
+            }
+        }
+    }
+
+    fn smaller_stores(&self) -> Vec<(StoreId, u64)> {
+        if self.smaller.exist.load(Ordering::Relaxed) { self.lower_limits() } else { Vec::new() }
+    }
+
+    /// Returns the last known limits that are below this store's, or none once the cluster has split.
+    fn lower_limits(&self) -> Vec<(StoreId, u64)> {
+        if self.context.shared.has_directory() {
+            return Vec::new();
+        }
+        let health = self.context.health().lock();
+        let limits = health.stores.iter().map(|(store, (_, report))| (*store, report.memory_max));
+        limits.filter(|(_, max)| *max < self.admission.memory.max).collect()
+    }
+
+    /// Returns whether this store's data would fill one with this limit. The clients' buffers and any
+    /// other stores of the process only count as far as they might be the overhead of keys.
+    fn exceeds(&self, max: u64) -> bool {
+        let data = self.context.reader.memory().live_bytes;
+        Usage::with_overhead(data).min(self.admission.memory.footprint()) > max
+            && (data > max || self.admission.usage().lasting() > max)
+    }
+}
+
+/// Returns how much of its memory a store uses, in thousandths.
+fn load(health: &HealthTable, store: StoreId) -> Option<u64> {
+    health.report(store).map(|it| it.vitals.memory_used.saturating_mul(1000) / it.memory_max.max(1))
 }

@@ -67,11 +67,13 @@ fn the_example_keeps_out_an_emptied_store() {
     assert_eq!(three.read(|text| text.0.starts_with(b"kept")), Ok(true));
 }
 
-/// Loses, repeats and holds back messages, and reports errors for some that it delivers.
+/// Loses, repeats and holds back messages, and reports errors for some that it delivers. It also has a
+/// limit on size, and is often full.
 struct Faulty(Wire, Arc<Mutex<Faults>>);
 
 struct Faults {
     random: fastrand::Rng,
+    message_bytes_max: usize,
     /// These outlast restarts.
     held: Vec<(StoreId, Vec<u8>)>,
 }
@@ -82,7 +84,10 @@ impl Transport for Faulty {
     }
 
     fn send(&self, to: StoreId, message: Vec<u8>) -> Result<(), SendError> {
-        let Faults { random, held } = &mut *self.1.lock();
+        let Faults { random, message_bytes_max, held } = &mut *self.1.lock();
+        if message.len() > *message_bytes_max {
+            return Err(SendError::TooLarge);
+        }
         if held.len() > 20 {
             let (to, late) = held.swap_remove(random.usize(..held.len()));
             let _ = self.0.send(to, late);
@@ -98,6 +103,7 @@ impl Transport for Faulty {
                 held.push((to, message.clone()));
                 self.0.send(to, message)
             }
+            6..8 => Err(SendError::Full),
             _ => self.0.send(to, message),
         }
     }
@@ -111,8 +117,9 @@ impl Transport for Faulty {
 fn run_with_faults(seed: u64) {
     println!("seed {seed}");
     let (dir, inboxes) = (TempDir::new().expect("a directory"), Arc::default());
-    let faults =
-        Arc::new(Mutex::new(Faults { random: fastrand::Rng::with_seed(seed), held: Vec::new() }));
+    let mut random = fastrand::Rng::with_seed(seed);
+    let message_bytes_max = 1 << random.u8(17..23);
+    let faults = Arc::new(Mutex::new(Faults { random, message_bytes_max, held: Vec::new() }));
     let open = |id| {
         let (inboxes, faults) = (Arc::clone(&inboxes), Arc::clone(&faults));
         let builder = builder(&dir, id).transport(|id| Arc::new(Faulty(Wire(id, inboxes), faults)));

@@ -6,23 +6,21 @@
 //! the link. So nothing passes to or from a store that has lost its data, or crosses a restart.
 //! A failed handshake never undoes an earlier one, since the hello may be a late copy.
 //!
-//! **Numbers.** Raft copes with any such network, but a forwarded command must not arrive twice, and
-//! losing it would cost its caller a timeout. So requests, replies and the frames of snapshots are
-//! numbered. The sender repeats each until it has a receipt, and the receiver takes each number once.
-//!
-//! **Repetitions** must not swamp a network that is merely slow. So a frame is repeated once a later one
-//! has overtaken it. If no receipts come at all, only a few frames are, after a pause that follows the
-//! round trip, and doubles each time. An empty frame with a new number goes with them, so that its receipt
-//! shows which of the others are missing. A receipt for a repeated frame can't: it may be for any copy.
+//! **Sending** has two steps. A frame is added to the [outbox](super::outbox) of its link, and a flush
+//! offers the transport what waits there. What the transport [has no room for](super::outlet) stays.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::slice;
 use std::sync::Arc;
-use std::{mem, slice};
 
-use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
-use super::envelope::Envelope;
+use super::envelope::{Content, Envelope, READS_PIECES, decode_frame, encoded};
+use super::outbox::Kind;
+use super::outlet::Trouble;
+use super::sender::{Sender, Session};
+use crate::codec::Reader;
 use crate::identity::Contact;
 use crate::identity::{Claim, Hello, Objection, Phase};
 use crate::region::StoreId;
@@ -35,18 +33,11 @@ const GREET_TICKS_MAX: u64 = 8;
 /// A link breaks if nothing arrives for this long.
 pub(super) const SILENCE_TICKS: u64 = 80;
 
-/// The bounds of the pause before a repetition. Receipts take up to a tick to leave.
-const REPEAT_TICKS_MIN: u64 = 3;
-const REPEAT_TICKS_MAX: u64 = 40;
+/// A flush leaves the rest to a retry after this many messages, since its thread has other work.
+const FLUSH_MESSAGES_MAX: usize = 1024;
 
-/// Without any receipt, about this much is repeated after each pause.
-const REPEAT_BYTES: usize = 16 << 10;
-
-/// A numbered frame is given up after this long, since its caller has probably timed out.
-const GIVE_UP_TICKS: u64 = 200;
-
-/// For the numbered frames to one store that have no receipt yet.
-const UNCONFIRMED_BYTES_MAX: usize = 64 << 20;
+/// Calls [`Transport::send`](super::Transport::send).
+pub(super) type Post<'a> = &'a mut dyn FnMut(StoreId, Vec<u8>) -> Result<(), SendError>;
 
 /// A snapshot that is in flight to or from a store.
 pub(super) type TransferId = (StoreId, u64);
@@ -66,20 +57,21 @@ pub(super) struct Greeting {
     start: u64,
     /// It answers a greeting of this start.
     is_answer: bool,
+    reads_pieces: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Actions {
-    pub(super) messages: Vec<(StoreId, Vec<u8>)>,
     /// The stores whose links have broken.
     pub(super) lost: Vec<StoreId>,
+    pub(super) troubles: Vec<(StoreId, Trouble)>,
 }
 
 /// The links of one start of a store.
 pub(super) struct Links {
     claim: Arc<Claim>,
     start: u64,
-    /// Never locked while the claim may wait for the disk.
+    /// Never locked while the claim may wait for the disk, or during a call to the transport.
     state: Mutex<State>,
 }
 
@@ -87,6 +79,10 @@ pub(super) struct Links {
 struct State {
     now: u64,
     links: BTreeMap<StoreId, Link>,
+    /// A sender outlasts its link by a tick, so that a store that has left is still told.
+    senders: BTreeMap<StoreId, Sender>,
+    /// Counts the messages that the transport has taken.
+    served: u64,
 }
 
 #[derive(Default)]
@@ -101,133 +97,85 @@ struct Link {
     greet_pause: u64,
 }
 
-#[derive(Default)]
-struct Session {
-    start: u64,
-    last_number: u64,
-    unconfirmed: BTreeMap<u64, Parcel>,
-    unconfirmed_bytes: usize,
-    /// Since when no receipt has come, and the pause before that counts as a loss.
-    waits_since: u64,
-    pause: u64,
-    /// When the latest frame with a receipt was first sent, and its number.
-    confirmed_to: (u64, u64),
-    /// When the latest empty frame was sent, and its number. It's never repeated, and its receipt doesn't
-    /// shorten the pause, since larger frames may fare worse.
-    probe: (u64, u64),
-    /// The store's numbers below `floor` are refused, and so are those in `taken`.
-    floor: u64,
-    taken: BTreeSet<u64>,
-    receipts: Vec<u64>,
-}
-
-/// A numbered frame.
-struct Parcel {
-    frame: Bytes,
-    transfer: u64,
-    sent_at: u64,
-    last_sent_at: u64,
-}
-
 impl Links {
     /// `claim` must have recorded this start.
     pub(super) fn new(claim: Arc<Claim>) -> Links {
         Links { start: claim.start(), claim, state: Mutex::default() }
     }
 
-    /// Returns the messages that carry a packet. After an error, it will never arrive.
-    pub(super) fn seal(&self, to: StoreId, packet: Packet) -> Result<Vec<Vec<u8>>, SendError> {
-        let frame = match packet {
+    /// Adds a packet for the next flush. After an error, a request or a reply will never arrive.
+    pub(super) fn add(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {
+        let (kind, frame) = match packet {
             Packet::Raft(messages) => {
-                let envelope = self.envelope(self.state.lock().session(to)?.start);
+                self.state.lock().session(to)?;
                 let durable = self.claim.durable();
-                let encode = |it| encoded(|out| frame::encode_messages(durable, it, out));
-                let frames = messages.iter().map(slice::from_ref).map(encode);
-                return Ok(frames.map(|frame| envelope.encode(&frame)).collect());
+                return messages.iter().try_for_each(|it| {
+                    let frame =
+                        encoded(|out| frame::encode_messages(durable, slice::from_ref(it), out));
+                    self.add_frame(to, Kind::of(it), frame)
+                });
             }
             Packet::Request { body, .. } | Packet::Reply { body, .. }
                 if body.len() > SERVICE_BYTES_MAX =>
             {
                 return Err(SendError::TooLarge);
             }
-            Packet::Request { id, body } => encoded(|out| frame::encode_request(id, &body, out)),
-            Packet::Reply { id, body } => encoded(|out| frame::encode_reply(id, &body, out)),
+            Packet::Request { id, body } => {
+                (Kind::Request, encoded(|out| frame::encode_request(id, &body, out)))
+            }
+            Packet::Reply { id, body } => {
+                (Kind::Reply, encoded(|out| frame::encode_reply(id, &body, out)))
+            }
         };
-        Ok(vec![self.seal_numbered((to, 0), frame)?])
+        self.add_frame(to, kind, frame)
     }
 
-    /// Returns the first message that carries a frame which must arrive at most once.
-    pub(super) fn seal_numbered(
+    pub(super) fn add_frame(&self, to: StoreId, kind: Kind, frame: Bytes) -> Result<(), SendError> {
+        let mut state = self.state.lock();
+        let now = state.now;
+        state.session(to)?.outbox.add(kind, frame, now)
+    }
+
+    /// Sends what waits for a store, unless that is left to a retry already. Returns whether
+    /// [`Links::flush_all`] is now due before the next tick.
+    pub(super) fn flush(&self, to: StoreId, post: Post<'_>) -> bool {
+        let mut state = self.state.lock();
+        !state.sender(to).outlet.is_backed_up && self.drain(&mut state, to, post)
+    }
+
+    /// Sends what waits for any store, and retries what was refused. Returns whether it is due again
+    /// before the next tick.
+    pub(super) fn flush_all(&self, post: Post<'_>) -> bool {
+        let mut state = self.state.lock();
+
+        // The stores take turns at being first, since they may share a queue.
+        let mut stores =
+            Vec::from_iter(state.senders.iter().map(|(store, it)| (it.served, *store)));
+        stores.sort_unstable();
+        stores.into_iter().fold(false, |is_due, (_, to)| self.drain(&mut state, to, post) | is_due)
+    }
+
+    /// Returns why a message of Raft to a store was dropped since the last call, if any was.
+    pub(super) fn take_failure(&self, to: StoreId) -> Option<SendError> {
+        self.state.lock().sender(to).failure.take()
+    }
+
+    /// Returns the contents of a message, except for those that must be dropped.
+    pub(super) fn open(&self, message: &Bytes) -> Vec<Arrival> {
+        let (mut input, mut arrivals) = (Reader::shared(message), Vec::new());
+        while !input.rest().is_empty()
+            && let Ok((envelope, content)) = Envelope::decode(&mut input)
+        {
+            arrivals.extend(self.open_one(envelope, content));
+        }
+        arrivals
+    }
+
+    /// Judges a hello, and adds the answer to a greeting. This may wait for the disk.
+    pub(super) fn meet(
         &self,
-        (to, transfer): TransferId,
-        frame: Bytes,
-    ) -> Result<Vec<u8>, SendError> {
-        let mut state = self.state.lock();
-        let now = state.now;
-        let session = state.session(to)?;
-        if session.unconfirmed_bytes >= UNCONFIRMED_BYTES_MAX {
-            return Err(SendError::Full);
-        }
-
-        if session.unconfirmed.is_empty() {
-            session.waits_since = now;
-        }
-        session.last_number += 1;
-        session.unconfirmed_bytes += frame.len();
-        let number = session.last_number;
-        let parcel = Parcel { frame: frame.clone(), transfer, sent_at: now, last_sent_at: now };
-        session.unconfirmed.insert(number, parcel);
-        let envelope =
-            Envelope { number, floor: session.floor(), transfer, ..self.envelope(session.start) };
-        drop(state);
-        Ok(envelope.encode(&frame))
-    }
-
-    /// Returns the content of a message, unless it must be dropped.
-    pub(super) fn open(&self, message: Bytes) -> Option<Arrival> {
-        let (envelope, frame) = Envelope::decode(&message).ok()?;
-        let (from, start, me) = (envelope.sender(), envelope.from_start, self.store());
-        let is_for_this_start = envelope.to_start == self.start;
-        if from == me {
-            return None;
-        }
-        if let Frame::Hello(hello) = frame {
-            let is_for_us = hello.to == me && (is_for_this_start || envelope.to_start == 0);
-            let greeting = Greeting { hello: Box::new(hello), start, is_answer: is_for_this_start };
-            return is_for_us.then_some(Arrival::Greeting(greeting));
-        }
-
-        let mut state = self.state.lock();
-        let now = state.now;
-        let link = state.links.entry(from).or_default();
-        let is_trusted = |session: &&mut Session| {
-            is_for_this_start
-                && session.start == start
-                && !self.claim.has_left(from)
-                && !matches!(frame, Frame::Raft(durable, _) if !self.claim.heard(from, start, durable))
-        };
-        let Some(session) = link.session.as_mut().filter(is_trusted) else {
-            link.greet_soon();
-            return None;
-        };
-        link.heard_at = Some(now);
-
-        envelope.receipts.iter().for_each(|number| session.confirm(*number, now));
-        if envelope.number != 0 && !session.take(envelope.number, envelope.floor) {
-            return None;
-        }
-        let packet = match frame {
-            Frame::Raft(_, messages) if messages.is_empty() => return None,
-            Frame::Raft(_, messages) => Packet::Raft(messages),
-            Frame::Request { id, body } => Packet::Request { id, body },
-            Frame::Reply { id, body } => Packet::Reply { id, body },
-            frame => return Some(Arrival::Transfer((from, envelope.transfer), frame)),
-        };
-        Some(Arrival::Packet(from, packet))
-    }
-
-    /// Judges a hello, and answers a greeting. This may wait for the disk.
-    pub(super) fn meet(&self, Greeting { hello, start, is_answer }: &Greeting) -> Actions {
+        Greeting { hello, start, is_answer, reads_pieces }: &Greeting,
+    ) -> Actions {
         let (from, mut actions) = (hello.from, Actions::default());
         let met = self.claim.meet(hello);
         if met == Err(Objection::Late(from)) {
@@ -235,11 +183,12 @@ impl Links {
         }
 
         // A store that objects answers too, or the other might never learn that it has lost data.
-        if !is_answer {
-            actions.messages.push((from, self.seal_hello(&self.claim.answer(hello), *start)));
+        let answer = (!is_answer).then(|| encode_hello(&self.claim.answer(hello)));
+        let mut state = self.state.lock();
+        if let Some(answer) = answer {
+            state.sender(from).greet(*start, answer);
         }
 
-        let mut state = self.state.lock();
         let now = state.now;
         let link = state.links.entry(from).or_default();
         match met {
@@ -252,8 +201,9 @@ impl Links {
             Err(_) => {}
             Ok(()) if self.claim.is_founded() && hello.standing.phase == Phase::Founded => {
                 if link.session.as_ref().is_none_or(|session| session.start != *start) {
+                    let (start, reads_pieces) = (*start, *reads_pieces);
                     let ended =
-                        link.session.replace(Session { start: *start, ..Session::default() });
+                        link.session.replace(Session { start, reads_pieces, ..Session::default() });
                     actions.lost.extend(ended.map(|_| from));
                 }
                 link.heard_at = Some(now);
@@ -266,22 +216,26 @@ impl Links {
         actions
     }
 
-    /// Greets, repeats and confirms what is due, and breaks the links that are silent.
+    /// Adds the greetings, repetitions and receipts that are due, and breaks the links that are silent.
     pub(super) fn tick(&self) -> Actions {
         let met = self.claim.contacts(BTreeMap::new()).into_keys();
         let known = met.chain(self.claim.founders());
         let known = known.filter(|store| *store != self.store() && !self.claim.has_left(*store));
 
         let mut actions = Actions::default();
-        let State { now, links } = &mut *self.state.lock();
+        let State { now, links, senders, .. } = &mut *self.state.lock();
         *now += 1;
         known.for_each(|store| _ = links.entry(store).or_default());
+        senders.retain(|store, sender| sender.is_busy || links.contains_key(store));
         for (&store, link) in &mut *links {
+            let sender = senders.entry(store).or_default();
+            actions.troubles.extend(sender.outlet.tick(*now).map(|trouble| (store, trouble)));
+
             let has_left = self.claim.has_left(store);
             if link.greet_at <= *now || has_left {
                 link.greet_pause = (2 * link.greet_pause).clamp(1, GREET_TICKS_MAX);
                 link.greet_at = *now + link.greet_pause;
-                actions.messages.push((store, self.seal_hello(&self.claim.hello(store), 0)));
+                sender.greet(0, encode_hello(&self.claim.hello(store)));
             }
             if link.heard_at.is_some_and(|at| at + SILENCE_TICKS < *now || has_left) {
                 link.cut();
@@ -290,8 +244,8 @@ impl Links {
             link.seen_at.take_if(|at| *at + SILENCE_TICKS < *now);
 
             let Some(session) = &mut link.session else { continue };
-            let due = session.tick(*now, || self.envelope(0));
-            actions.messages.extend(due.into_iter().map(|message| (store, message)));
+            session.outbox.tick(*now);
+            session.intake.tick();
         }
         // A store that has left is told once more for each message that it sends.
         links.retain(|store, _| !self.claim.has_left(*store));
@@ -312,16 +266,108 @@ impl Links {
         self.state.lock().links.iter().map(|(store, link)| (*store, contact(link))).collect()
     }
 
+    /// Offers messages until none is left or the transport is full. Returns whether a retry is due
+    /// before the next tick.
+    fn drain(&self, state: &mut MutexGuard<'_, State>, to: StoreId, post: Post<'_>) -> bool {
+        if state.sender(to).is_busy {
+            return false;
+        }
+
+        state.sender(to).is_busy = true;
+        for _ in 0..FLUSH_MESSAGES_MAX {
+            let (sender, session, now) = state.ends(to);
+            let Some(message) = sender.pack(session, || self.envelope(), now) else {
+                sender.is_busy = false;
+                sender.outlet.on_empty();
+                return false;
+            };
+
+            let outcome = MutexGuard::unlocked(state, || post(to, message.encode()));
+            if outcome.is_ok() {
+                state.served += 1;
+                state.sender(to).served = state.served;
+            }
+            let (sender, session, now) = state.ends(to);
+            if !sender.settle(session, message, outcome, now) {
+                break;
+            }
+        }
+
+        let (sender, _, now) = state.ends(to);
+        (sender.is_busy, sender.outlet.is_backed_up) = (false, true);
+        sender.outlet.is_hurried(now)
+    }
+
+    fn open_one(&self, envelope: Envelope, content: Content) -> Option<Arrival> {
+        let (from, start, me) = (envelope.sender(), envelope.from_start, self.store());
+        if from == me {
+            return None;
+        }
+
+        let (frame, is_whole) = match content {
+            Content::Frame(frame) => (frame, true),
+            Content::Piece(piece) => {
+                let take = |session: &mut Session| session.intake.take_piece(&envelope, &piece);
+                (self.admit(&envelope, || true, take)??, false)
+            }
+        };
+        let frame = decode_frame(&frame).ok()?;
+        if let Frame::Hello(hello) = frame {
+            let (is_answer, reads_pieces) =
+                (envelope.to_start == self.start, envelope.floor >= READS_PIECES);
+            let is_for_us = hello.to == me && (is_answer || envelope.to_start == 0);
+            let greeting = Greeting { hello: Box::new(hello), start, is_answer, reads_pieces };
+            return is_for_us.then_some(Arrival::Greeting(greeting));
+        }
+
+        let is_sound =
+            || !matches!(frame, Frame::Raft(durable, _) if !self.claim.heard(from, start, durable));
+        if !self.admit(&envelope, is_sound, |session| {
+            !is_whole || session.intake.take_frame(&envelope)
+        })? {
+            return None;
+        }
+        let packet = match frame {
+            Frame::Raft(_, messages) if messages.is_empty() => return None,
+            Frame::Raft(_, messages) => Packet::Raft(messages),
+            Frame::Request { id, body } => Packet::Request { id, body },
+            Frame::Reply { id, body } => Packet::Reply { id, body },
+            frame => return Some(Arrival::Transfer((from, envelope.transfer), frame)),
+        };
+        Some(Arrival::Packet(from, packet))
+    }
+
+    /// Calls `take` if an envelope belongs to the session of its link, and its content `is_sound`.
+    fn admit<T>(
+        &self,
+        envelope: &Envelope,
+        is_sound: impl FnOnce() -> bool,
+        take: impl FnOnce(&mut Session) -> T,
+    ) -> Option<T> {
+        let State { now, links, .. } = &mut *self.state.lock();
+        let link = links.entry(envelope.sender()).or_default();
+        let is_trusted = |session: &&mut Session| {
+            envelope.to_start == self.start
+                && session.start == envelope.from_start
+                && !self.claim.has_left(envelope.sender())
+                && is_sound()
+        };
+        let Some(session) = link.session.as_mut().filter(is_trusted) else {
+            link.greet_soon();
+            return None;
+        };
+
+        link.heard_at = Some(*now);
+        envelope.receipts.iter().for_each(|number| session.outbox.confirm(*number, *now));
+        Some(take(session))
+    }
+
     fn store(&self) -> StoreId {
         self.claim.identity().store
     }
 
-    fn envelope(&self, to_start: u64) -> Envelope {
-        Envelope { from: self.store().0, from_start: self.start, to_start, ..Envelope::default() }
-    }
-
-    fn seal_hello(&self, hello: &Hello, to_start: u64) -> Vec<u8> {
-        self.envelope(to_start).encode(&encoded(|out| frame::encode_hello(hello, out)))
+    fn envelope(&self) -> Envelope {
+        Envelope { from: self.store().0, from_start: self.start, ..Envelope::default() }
     }
 }
 
@@ -329,6 +375,16 @@ impl State {
     fn session(&mut self, to: StoreId) -> Result<&mut Session, SendError> {
         let link = self.links.get_mut(&to).filter(|link| link.heard_at.is_some());
         link.and_then(|link| link.session.as_mut()).ok_or(SendError::Unreachable)
+    }
+
+    fn sender(&mut self, to: StoreId) -> &mut Sender {
+        self.senders.entry(to).or_default()
+    }
+
+    /// Returns the sender and the session for a store, and the time.
+    fn ends(&mut self, to: StoreId) -> (&mut Sender, Option<&mut Session>, u64) {
+        let session = self.links.get_mut(&to).and_then(|link| link.session.as_mut());
+        (self.senders.entry(to).or_default(), session, self.now)
     }
 }
 
@@ -341,91 +397,12 @@ impl Link {
     fn cut(&mut self) {
         self.heard_at = None;
         if let Some(session) = &mut self.session {
-            session.unconfirmed.clear();
-            session.unconfirmed_bytes = 0;
+            session.outbox.clear();
+            session.intake.drop_pieces();
         }
     }
 }
 
-impl Session {
-    /// Returns the lowest number that this store still repeats.
-    fn floor(&self) -> u64 {
-        self.unconfirmed.first_key_value().map_or(self.last_number + 1, |(number, _)| *number)
-    }
-
-    fn forget(&mut self, number: u64) {
-        self.unconfirmed_bytes -= self.unconfirmed.remove(&number).map_or(0, |it| it.frame.len());
-    }
-
-    fn confirm(&mut self, number: u64, now: u64) {
-        if number == self.probe.1 {
-            self.confirmed_to = self.confirmed_to.max(self.probe);
-        }
-        let Some(&Parcel { sent_at, last_sent_at, .. }) = self.unconfirmed.get(&number) else {
-            return;
-        };
-        self.forget(number);
-        self.waits_since = now;
-        self.confirmed_to = self.confirmed_to.max((sent_at, number));
-        // Otherwise, the receipt may be for any of the copies.
-        if sent_at == last_sent_at {
-            self.pause = (2 * (now - sent_at)).max(self.pause / 2);
-        }
-    }
-
-    /// Returns whether a number arrives for the first time. It gets a receipt in any case, since an
-    /// earlier one may have been lost.
-    fn take(&mut self, number: u64, floor: u64) -> bool {
-        self.receipts.push(number);
-        if self.floor < floor {
-            self.floor = floor;
-            self.taken = self.taken.split_off(&floor);
-        }
-        number >= self.floor && self.taken.insert(number)
-    }
-
-    /// Returns the receipts and the repetitions that are due.
-    fn tick(&mut self, now: u64, envelope: impl Fn() -> Envelope) -> Vec<Vec<u8>> {
-        while let Some((&number, oldest)) = self.unconfirmed.first_key_value()
-            && oldest.sent_at + GIVE_UP_TICKS < now
-        {
-            self.forget(number);
-        }
-
-        let (to_start, floor, mut messages) = (self.start, self.floor(), Vec::new());
-        if !self.receipts.is_empty() {
-            let envelope =
-                Envelope { to_start, receipts: mem::take(&mut self.receipts), ..envelope() };
-            messages.push(envelope.encode(&encoded(frame::encode_sign_of_life)));
-        }
-
-        let (pause, mut room) = (self.pause.clamp(REPEAT_TICKS_MIN, REPEAT_TICKS_MAX), 0);
-        let is_silent = !self.unconfirmed.is_empty() && self.waits_since + pause <= now;
-        if is_silent {
-            (self.waits_since, self.pause, room) = (now, 2 * pause, REPEAT_BYTES);
-        }
-        for (&number, parcel) in &mut self.unconfirmed {
-            let is_missed = room > 0 || (parcel.last_sent_at, number) < self.confirmed_to;
-            if !is_missed || now < parcel.last_sent_at + REPEAT_TICKS_MIN {
-                continue;
-            }
-            (parcel.last_sent_at, room) = (now, room.saturating_sub(parcel.frame.len()));
-            let envelope =
-                Envelope { to_start, number, floor, transfer: parcel.transfer, ..envelope() };
-            messages.push(envelope.encode(&parcel.frame));
-        }
-        if is_silent {
-            self.last_number += 1;
-            self.probe = (now, self.last_number);
-            let envelope = Envelope { to_start, number: self.last_number, floor, ..envelope() };
-            messages.push(envelope.encode(&encoded(frame::encode_sign_of_life)));
-        }
-        messages
-    }
-}
-
-pub(super) fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
-    let mut out = BytesMut::new();
-    encode(&mut out);
-    out.freeze()
+fn encode_hello(hello: &Hello) -> Bytes {
+    encoded(|out| frame::encode_hello(hello, out))
 }

@@ -2,15 +2,19 @@
 //!
 //! ```text
 //!  send ─► Links ─► Transport ~~~► Inbox ─► reader thread ─► Links ─┬─► the node
-//!                                                                   ├─► greeter thread: hellos and ticks
-//!                                                                   └─► a thread for each snapshot
+//!            ▲                                                      ├─► greeter thread: hellos and ticks
+//!       retry thread, while the transport is full                   └─► a thread for each snapshot
 //! ```
 //!
 //! [`Links`] makes all decisions. Whatever may wait for the disk has a thread of its own. No lock is
 //! held during a call to the program, and [`Inbox`] only queues, so neither side can deadlock the other.
 
 mod envelope;
+mod intake;
 mod links;
+mod outbox;
+mod outlet;
+mod sender;
 #[cfg(test)]
 mod tests;
 mod transfers;
@@ -43,10 +47,17 @@ pub trait Transport: Send + Sync {
     /// Starts to pass the messages for this store to `inbox`.
     fn start(&self, inbox: Inbox) -> io::Result<()>;
 
-    /// Sends a message, or drops it. This is called from several threads, and must not block. An error
-    /// only makes the store slow down, so the message may still arrive.
+    /// Sends a message, or drops it. This is called from several threads, and must not block. It is safe
+    /// if a message arrives in spite of an error.
     ///
     /// A message has a few bytes more than the largest command, or up to about 1 MiB of smaller ones.
+    /// A transport may have any limits that let a handshake of 1,400 bytes pass, if it reports them:
+    ///
+    /// | error | what the store does |
+    /// |---|---|
+    /// | [`SendError::Full`] | keeps the content, tries again each millisecond, and packs what has piled up into fewer messages |
+    /// | [`SendError::TooLarge`] | sends the content in pieces |
+    /// | any other | counts the message as lost, and slows down |
     fn send(&self, to: StoreId, message: Vec<u8>) -> Result<(), SendError>;
 
     /// Stops receiving, because the store has ended.
@@ -123,6 +134,9 @@ impl IntoPackets for Arc<dyn Transport> {
 /// The unit of time of [`Links`].
 const TICK: Duration = Duration::from_millis(50);
 
+/// The pause before a full transport is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
 const INBOX_BYTES_MAX: usize = 64 << 20;
 const GREETINGS_MAX: usize = 256;
 
@@ -139,6 +153,8 @@ struct Running {
     store: StoreId,
     transport: Arc<dyn Transport>,
     links: Links,
+    /// Wakes the retry thread.
+    retries: Queue<()>,
     transfers: Transfers,
     /// The threads that receive snapshots, which must not touch the directory after a stop.
     receiving: Mutex<Vec<JoinHandle<()>>>,
@@ -153,6 +169,7 @@ impl PacketTransport for Adapter {
                 store: claim.identity().store,
                 transport: Arc::clone(&self.transport),
                 links: Links::new(claim),
+                retries: Queue::new([1, 0]),
                 transfers: Transfers::default(),
                 receiving: Mutex::default(),
                 warnings: Mutex::default(),
@@ -170,6 +187,9 @@ impl PacketTransport for Adapter {
             running.greet(&greetings, &**receiver);
         })?;
         self.threads.lock().push(greeter);
+
+        let retrier = running.spawn("retry", &receiver, |running, _| running.retry())?;
+        self.threads.lock().push(retrier);
         Ok(())
     }
 
@@ -184,11 +204,12 @@ impl PacketTransport for Adapter {
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {
         let running = self.running.get().ok_or(SendError::Unreachable)?;
         let is_raft = matches!(packet, Packet::Raft(_));
-        let messages = running.links.seal(to, packet)?;
-        let posted = messages.into_iter().try_for_each(|message| running.post(to, message));
+        let added = running.links.add(to, packet);
+        running.flush(to);
+        added?;
 
         // An error would tell the caller that it is safe to send a command again, but we repeat it.
-        if is_raft { posted } else { Ok(()) }
+        if is_raft { running.links.take_failure(to).map_or(Ok(()), Err) } else { Ok(()) }
     }
 
     fn snapshot(
@@ -202,6 +223,7 @@ impl PacketTransport for Adapter {
     fn stop(&self) {
         self.inputs.close();
         self.greetings.close();
+        self.running.get().inspect(|running| running.retries.close());
         join_all(&self.threads);
         if let Some(running) = self.running.get() {
             running.links.contacts().into_keys().for_each(|store| running.links.cut(store));
@@ -240,15 +262,10 @@ impl Running {
         while inputs.take(&mut batch, None) != Woken::Closed {
             for input in batch.drain(..) {
                 match input {
-                    // Raft and the handshake repeat what is dropped here, and requests time out.
-                    Input::Message(message) => match self.links.open(message.into()) {
-                        Some(Arrival::Greeting(greeting)) => _ = greetings.offer(greeting, 0, 1),
-                        Some(Arrival::Packet(from, packet)) => _ = receiver.receive(from, packet),
-                        Some(Arrival::Transfer(id, frame)) => {
-                            transfers::on_frame(self, receiver, id, frame);
-                        }
-                        None => {}
-                    },
+                    Input::Message(message) => {
+                        let arrivals = self.links.open(&message.into());
+                        arrivals.into_iter().for_each(|it| self.pass_on(it, greetings, receiver));
+                    }
                     Input::Lost(store) => receiver.lost(store),
                     Input::Gone(store) => {
                         self.cut(store);
@@ -257,6 +274,20 @@ impl Running {
                     }
                 }
             }
+        }
+    }
+
+    /// Raft and the handshake repeat what is dropped here, and requests time out.
+    fn pass_on(
+        self: &Arc<Self>,
+        arrival: Arrival,
+        greetings: &Queue<Greeting>,
+        receiver: &Arc<dyn Receiver>,
+    ) {
+        match arrival {
+            Arrival::Greeting(greeting) => _ = greetings.offer(greeting, 0, 1),
+            Arrival::Packet(from, packet) => _ = receiver.receive(from, packet),
+            Arrival::Transfer(id, frame) => transfers::on_frame(self, receiver, id, frame),
         }
     }
 
@@ -272,14 +303,28 @@ impl Running {
         }
     }
 
-    fn carry_out(&self, Actions { messages, lost }: Actions, receiver: &dyn Receiver) {
+    fn retry(&self) {
+        let mut calls = Vec::new();
+        while self.retries.take(&mut calls, None) != Woken::Closed {
+            calls.clear();
+            while self.links.flush_all(&mut |to, message| self.transport.send(to, message))
+                && !self.retries.sleep(Instant::now() + RETRY_PAUSE)
+            {}
+        }
+    }
+
+    fn carry_out(&self, Actions { lost, troubles }: Actions, receiver: &dyn Receiver) {
         for store in lost {
             self.transfers.cancel(store);
             receiver.lost(store);
         }
-        for (to, message) in messages {
-            // All of these are repeated.
-            let _ = self.post(to, message);
+        for (to, trouble) in troubles {
+            if let Some(remark) = self.warnings.lock().admit(boot_time()) {
+                log::warn!("store {}: cannot send to store {to}: {trouble}{remark}", self.store);
+            }
+        }
+        if self.links.flush_all(&mut |to, message| self.transport.send(to, message)) {
+            let _ = self.retries.offer((), 0, 1);
         }
     }
 
@@ -288,18 +333,9 @@ impl Running {
         self.transfers.cancel(store);
     }
 
-    fn post(&self, to: StoreId, message: Vec<u8>) -> Result<(), SendError> {
-        let bytes = message.len();
-        self.transport.send(to, message).inspect_err(|why| {
-            // Repeating it won't help, and nothing else would show why the store is stuck.
-            if *why == SendError::TooLarge
-                && let Some(remark) = self.warnings.lock().admit(boot_time())
-            {
-                log::warn!(
-                    "store {}: the transport has refused {bytes} bytes for store {to} as too large{remark}",
-                    self.store
-                );
-            }
-        })
+    fn flush(&self, to: StoreId) {
+        if self.links.flush(to, &mut |to, message| self.transport.send(to, message)) {
+            let _ = self.retries.offer((), 0, 1);
+        }
     }
 }

@@ -10,7 +10,8 @@ use fastrand::Rng;
 use raft::{Body, Message, NodeId};
 
 use self::limits::Queues;
-use super::links::{Actions, Arrival, Links, SILENCE_TICKS, encoded};
+use super::envelope::encoded;
+use super::links::{Arrival, Links, SILENCE_TICKS};
 use crate::codec::message::PeerMessage;
 use crate::disk::SimDisk;
 use crate::disk::sim::Crash;
@@ -33,6 +34,8 @@ struct World {
     disks: [SimDisk; 3],
     stores: BTreeMap<StoreId, Store>,
     queues: Queues,
+    /// The stores whose retry thread is awake.
+    retrying: BTreeSet<StoreId>,
     /// Each message with the tick at which it arrives.
     mail: Vec<(u64, StoreId, Vec<u8>)>,
     now: u64,
@@ -51,13 +54,14 @@ struct World {
 impl World {
     fn new(seed: u64, faults: u8) -> World {
         let disks = STORES.map(|id| SimDisk::new(seed << 8 | id.0));
-        let (stores, mail, sent, requests, taken, queues, contents) = Default::default();
+        let (stores, mail, sent, requests, taken, queues, retrying, contents) = Default::default();
         let random = Rng::with_seed(seed);
         let mut world = World {
             random,
             disks,
             stores,
             queues,
+            retrying,
             mail,
             now: 0,
             faults,
@@ -102,8 +106,16 @@ impl World {
         self.mail.extend((!is_lost).then_some((self.now + delay, to, message)));
     }
 
-    fn carry_out(&mut self, from: StoreId, actions: Actions) {
-        actions.messages.into_iter().for_each(|(to, it)| _ = self.queues.offer(from, to, it));
+    fn flush_all(&mut self, from: StoreId) {
+        if self.stores[&from].links.flush_all(&mut |to, it| self.queues.offer(from, to, it)) {
+            self.retrying.insert(from);
+        }
+    }
+
+    fn flush(&mut self, from: StoreId, to: StoreId) {
+        if self.stores[&from].links.flush(to, &mut |to, it| self.queues.offer(from, to, it)) {
+            self.retrying.insert(from);
+        }
     }
 
     /// Sends a request or a message of Raft, and returns its id if the link takes it.
@@ -129,19 +141,23 @@ impl World {
 
     fn send_packet(&mut self, from: StoreId, to: StoreId, packet: Packet) -> Result<(), SendError> {
         let links = &self.stores.get(&from).ok_or(SendError::Unknown)?.links;
-        links.seal(to, packet)?.into_iter().for_each(|it| _ = self.queues.offer(from, to, it));
+        links.add(to, packet)?;
+        self.flush(from, to);
         Ok(())
     }
 
     fn deliver(&mut self, to: StoreId, message: Vec<u8>) {
         let Some(store) = self.stores.get(&to) else { return };
-        store.links.open(message.into()).into_iter().for_each(|it| self.take(to, it));
+        store.links.open(&message.into()).into_iter().for_each(|it| self.take(to, it));
     }
 
     fn take(&mut self, to: StoreId, arrival: Arrival) {
         let Store { claim, links } = &self.stores[&to];
         let (from, id, content) = match arrival {
-            Arrival::Greeting(greeting) => return self.carry_out(to, links.meet(&greeting)),
+            Arrival::Greeting(greeting) => {
+                links.meet(&greeting);
+                return self.flush_all(to);
+            }
             Arrival::Packet(from, Packet::Request { id, body } | Packet::Reply { id, body })
             | Arrival::Transfer((from, id), Frame::Piece(body)) => {
                 assert!(self.requests.insert(id), "request {id} is taken twice");
@@ -162,8 +178,10 @@ impl World {
     fn run(&mut self, ticks: u64) {
         for _ in 0..ticks {
             self.now += 1;
-            let all = Vec::from_iter(self.stores.iter().map(|(id, it)| (*id, it.links.tick())));
-            all.into_iter().for_each(|(id, actions)| self.carry_out(id, actions));
+            for id in Vec::from_iter(self.stores.keys().copied()) {
+                self.stores[&id].links.tick();
+                self.flush_all(id);
+            }
 
             let [from, to] = [(); 2].map(|()| STORES[self.random.usize(..3)]);
             let is_request = self.random.bool();
@@ -173,12 +191,13 @@ impl World {
         }
     }
 
-    /// Empties the transports' queues, and delivers what is due.
+    /// Empties the transports' queues, delivers what is due, and lets the stores retry.
     fn move_messages(&mut self) {
         self.queues.drain().into_iter().for_each(|(to, message)| self.post(to, message));
         let mut due = Vec::from_iter(self.mail.extract_if(.., |(at, ..)| *at <= self.now));
         self.random.shuffle(&mut due);
         due.into_iter().for_each(|(_, to, message)| self.deliver(to, message));
+        std::mem::take(&mut self.retrying).into_iter().for_each(|id| self.flush_all(id));
     }
 
     fn contact(&self, of: StoreId, with: StoreId) -> Contact {
@@ -199,6 +218,26 @@ impl World {
             |world: &World| STORES.iter().all(|a| STORES.iter().all(|b| is_linked(world, *a, *b)));
         self.run_until("all links are up", all);
     }
+}
+
+/// Returns what a store sends to a transport without limits.
+fn flushed(links: &Links) -> Vec<Vec<u8>> {
+    let mut messages = Vec::new();
+    while links.flush_all(&mut |_, message| {
+        messages.push(message);
+        Ok(())
+    }) {}
+    messages
+}
+
+fn sealed(links: &Links, to: StoreId, packet: Packet) -> Vec<Vec<u8>> {
+    links.add(to, packet).unwrap();
+    flushed(links)
+}
+
+fn ticked(links: &Links) -> Vec<Vec<u8>> {
+    links.tick();
+    flushed(links)
 }
 
 /// Returns a message of Raft whose term is `id`.
@@ -252,7 +291,7 @@ fn a_request_is_repeated_until_it_arrives() {
         world.faults = 0;
         world.run(160);
         world.stores.remove(&STORES[2]);
-        let repeated = (0..20).flat_map(|_| world.stores[&STORES[0]].links.tick().messages);
+        let repeated = (0..20).flat_map(|_| ticked(&world.stores[&STORES[0]].links));
         assert!(repeated.count() < ids.len(), "receipts end the repetitions");
     });
 }
@@ -327,15 +366,14 @@ fn a_slow_link_that_loses_nothing_gets_few_repetitions() {
     // The link carries one request per tick, and each caller sends again once its request has arrived.
     let (mut queue, mut arrived) = (std::collections::VecDeque::new(), 0);
     let request = || Packet::Request { id: 0, body: vec![0; 64 << 10].into() };
-    (0..CALLERS).for_each(|_| queue.extend(sender.seal(two, request()).unwrap()));
+    (0..CALLERS).for_each(|_| queue.extend(sealed(sender, two, request())));
     for _ in 0..400 {
-        queue
-            .extend(sender.tick().messages.into_iter().map(|it| it.1).filter(|it| it.len() > 1000));
-        if receiver.open(queue.pop_front().unwrap().into()).is_some() {
+        queue.extend(ticked(sender).into_iter().filter(|it| it.len() > 1000));
+        if !receiver.open(&queue.pop_front().unwrap().into()).is_empty() {
             arrived += 1;
-            queue.extend(sender.seal(two, request()).unwrap());
+            queue.extend(sealed(sender, two, request()));
         }
-        receiver.tick().messages.into_iter().for_each(|(_, it)| drop(sender.open(it.into())));
+        ticked(receiver).into_iter().for_each(|it| drop(sender.open(&it.into())));
     }
     assert!(arrived > 380, "{arrived}");
 }
@@ -346,22 +384,22 @@ fn lost_receipts_and_lost_repetitions_do_not_hold_up_lost_frames() {
         let world = World::linked();
         let [one, two, _] = STORES;
         let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
-        let is_new = |it: Vec<u8>| matches!(receiver.open(it.into()), Some(Arrival::Packet(..)));
+        let is_new = |it: Vec<u8>| matches!(receiver.open(&it.into())[..], [Arrival::Packet(..)]);
 
         // Every other one of forty large frames arrives, but no receipt does.
-        let seal = |id| sender.seal(two, Packet::Request { id, body: vec![0; 64 << 10].into() });
-        let frames = Vec::from_iter((0..40).flat_map(|id| seal(id).unwrap()));
+        let seal = |id| sealed(sender, two, Packet::Request { id, body: vec![0; 64 << 10].into() });
+        let frames = Vec::from_iter((0..40).flat_map(seal));
         let mut arrived = frames.into_iter().step_by(2).map(is_new).filter(|it| *it).count();
-        drop(receiver.tick());
+        ticked(receiver);
 
         for _ in 0..30 {
-            let due = sender.tick().messages;
+            let due = ticked(sender);
             if due.len() > 10 && lost_bursts > 0 {
                 lost_bursts -= 1;
                 continue;
             }
-            arrived += due.into_iter().map(|it| is_new(it.1)).filter(|it| *it).count();
-            receiver.tick().messages.into_iter().for_each(|(_, it)| drop(sender.open(it.into())));
+            arrived += due.into_iter().map(is_new).filter(|it| *it).count();
+            ticked(receiver).into_iter().for_each(|it| drop(sender.open(&it.into())));
         }
         assert_eq!((arrived, lost_bursts), (40, 0));
     }
@@ -372,15 +410,15 @@ fn a_frame_that_never_gets_through_is_repeated_ever_more_rarely() {
     let world = World::linked();
     let [one, two, _] = STORES;
     let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
-    sender.seal(two, Packet::Request { id: 0, body: vec![0; 64 << 10].into() }).unwrap();
+    sealed(sender, two, Packet::Request { id: 0, body: vec![0; 64 << 10].into() });
 
     let mut repetitions = 0;
     for _ in 0..SILENCE_TICKS - 10 {
         let (large, small): (Vec<_>, _) =
-            sender.tick().messages.into_iter().partition(|it| it.1.len() > 1000);
+            ticked(sender).into_iter().partition(|it| it.len() > 1000);
         repetitions += large.len();
-        small.into_iter().for_each(|(_, it)| drop(receiver.open(it.into())));
-        receiver.tick().messages.into_iter().for_each(|(_, it)| drop(sender.open(it.into())));
+        small.into_iter().for_each(|it| drop(receiver.open(&it.into())));
+        ticked(receiver).into_iter().for_each(|it| drop(sender.open(&it.into())));
     }
     assert!((4..=8).contains(&repetitions), "{repetitions}");
 }

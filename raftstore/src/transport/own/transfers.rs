@@ -16,7 +16,9 @@ use crossbeam::channel::{self, Sender};
 use parking_lot::Mutex;
 
 use super::Running;
-use super::links::{TransferId, encoded};
+use super::envelope::encoded;
+use super::links::TransferId;
+use super::outbox::Kind;
 use crate::codec::message::PeerMessage;
 use crate::region::StoreId;
 use crate::transport::frame::{self, Frame};
@@ -95,9 +97,8 @@ fn post(
     id: TransferId,
     encode: impl FnOnce(&mut BytesMut),
 ) -> Result<(), SendError> {
-    let message = running.links.seal_numbered(id, encoded(encode))?;
-    // The links repeat it.
-    let _ = running.post(id.0, message);
+    running.links.add_frame(id.0, Kind::Transfer(id.1), encoded(encode))?;
+    running.flush(id.0);
     Ok(())
 }
 

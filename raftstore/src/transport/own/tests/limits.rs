@@ -9,10 +9,14 @@ use bytes::Bytes;
 use fastrand::Rng;
 use raft::{Body, Entry, LogId, Run};
 
-use super::{STORES, World, raft_packet};
+use super::{STORES, World, flushed, raft_packet, ticked};
+use crate::codec::Reader;
 use crate::region::StoreId;
 use crate::transport::frame;
-use crate::transport::own::links::encoded;
+use crate::transport::own::envelope::{Content, Envelope, decode_frame, encoded};
+use crate::transport::own::links::Arrival;
+use crate::transport::own::outbox::Kind;
+use crate::transport::own::outlet::Trouble;
 use crate::transport::{Packet, SendError};
 use crate::wal::Lsn;
 
@@ -105,6 +109,16 @@ fn small_queue(random: &mut Rng) -> Limits {
     }
 }
 
+/// Returns an append of the first store.
+fn append(to: StoreId, id: u64, command: Bytes) -> Packet {
+    let entries = Run::new(1, 1, vec![Entry::normal(command)]).unwrap().into();
+    raft_packet(STORES[0], to, id, Body::AppendEntries { prev: LogId::ZERO, entries, commit: 0 })
+}
+
+fn request(bytes: usize) -> Packet {
+    Packet::Request { id: 0, body: vec![0; bytes].into() }
+}
+
 /// A packet that a link has taken.
 struct Expected {
     id: u64,
@@ -142,13 +156,11 @@ impl World {
             1 => self.send_packet(from, to, Packet::Reply { id, body }),
             2 => {
                 let frame = encoded(|out| frame::encode_piece(&body, out));
-                let sealed = self.stores[&from].links.seal_numbered((to, id), frame);
-                sealed.map(|message| _ = self.queues.offer(from, to, message))
+                let added = self.stores[&from].links.add_frame(to, Kind::Transfer(id), frame);
+                added.map(|()| self.flush(from, to))
             }
             _ => {
-                let entries = Run::new(1, 1, vec![Entry::normal(body)]).unwrap().into();
-                let append = Body::AppendEntries { prev: LogId::ZERO, entries, commit: 0 };
-                let packet = raft_packet(from, to, id, append);
+                let packet = append(to, id, body);
                 let Packet::Raft(all) = &packet else { unreachable!() };
                 expected.content = encoded(|out| frame::encode_messages(Lsn(0), all, out));
                 expected.append = Some(packet.clone());
@@ -222,4 +234,116 @@ fn large_packets_pass_a_limit_on_size() {
             world.check_burst(sizes);
         }
     });
+}
+
+#[test]
+fn a_backlog_is_bounded_and_lets_heartbeats_pass() {
+    let world = World::linked();
+    let [one, two, _] = STORES;
+    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+    let command = Bytes::from(vec![0; 1 << 20]);
+
+    // The copies of an append that still waits take no room.
+    (0..100).for_each(|_| sender.add(two, append(two, 1, command.clone())).unwrap());
+    let appends =
+        (2..100).take_while(|id| sender.add(two, append(two, *id, command.clone())).is_ok());
+    assert_eq!(appends.count(), 31);
+
+    // Requests are refused once they would have to wait for long, but replies are not.
+    assert_eq!(sender.add(two, request(0)), Ok(()));
+    (0..11).for_each(|_| drop(sender.tick()));
+    assert_eq!(sender.add(two, request(0)), Err(SendError::Full));
+    let reply = |id| Packet::Reply { id, body: command.clone() };
+    assert_eq!((0..100).take_while(|id| sender.add(two, reply(*id)).is_ok()).count(), 64);
+
+    let heartbeat = raft_packet(one, two, 1, Body::Heartbeat { commit: 0, read: 0 });
+    sender.add(two, heartbeat.clone()).unwrap();
+    let mut arrivals = flushed(sender).into_iter().flat_map(|it| receiver.open(&it.into()));
+    let first = arrivals.find(|it| matches!(it, Arrival::Packet(..)));
+    assert!(matches!(first, Some(Arrival::Packet(_, packet)) if packet == heartbeat));
+    assert_eq!(sender.add(two, append(two, 100, command)), Ok(()));
+}
+
+#[test]
+fn raft_hears_of_its_lost_messages_but_not_of_those_that_wait() {
+    let world = World::linked();
+    let [one, two, _] = STORES;
+    let links = &world.stores[&one].links;
+    for (why, failure) in [(SendError::Unreachable, true), (SendError::Full, false)] {
+        links.add(two, append(two, 1, Bytes::new())).unwrap();
+        links.flush(two, &mut |_, _| Err(why));
+        assert_eq!(links.take_failure(two), failure.then_some(why));
+        assert_eq!(flushed(links).is_empty(), failure);
+    }
+}
+
+#[test]
+fn a_limit_that_no_hello_passes_is_reported() {
+    for why in [SendError::TooLarge, SendError::Full] {
+        let world = World::new(1, 0);
+        let links = &world.stores[&STORES[0]].links;
+        let first = (0..100).find_map(|_| {
+            links.flush_all(&mut |_, _| Err(why));
+            links.tick().troubles.pop()
+        });
+        let text = first.unwrap().1.to_string();
+        assert!(text.contains("at least 1,400 bytes"), "{text}");
+        assert_eq!(text.contains("too large"), why == SendError::TooLarge, "{text}");
+    }
+}
+
+/// Decodes a message as release 0.11.0 does, and checks that it would overlook nothing.
+fn only_frame(message: Vec<u8>) -> (Envelope, Bytes) {
+    let message = Bytes::from(message);
+    let mut input = Reader::shared(&message);
+    let Ok((envelope, Content::Frame(frame))) = Envelope::decode(&mut input) else {
+        panic!("a piece")
+    };
+    assert!(input.rest().is_empty() && decode_frame(&frame).is_ok());
+    (envelope, frame)
+}
+
+#[test]
+fn a_store_that_reads_no_pieces_gets_one_whole_frame_in_each_message() {
+    let mut world = World::linked();
+    let [one, two, _] = STORES;
+    world.start(two, Lsn(0));
+    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
+    let mut arrived = 0;
+    let mut troubles = Vec::new();
+    for tick in 0..60 {
+        for (envelope, frame) in ticked(receiver).into_iter().map(only_frame) {
+            let mut old = Vec::new();
+            Envelope { floor: 0, ..envelope }.encode(&Content::Frame(frame), &mut old);
+            for arrival in sender.open(&old.into()) {
+                let Arrival::Greeting(greeting) = arrival else { panic!("{arrival:?}") };
+                sender.meet(&greeting);
+            }
+        }
+        if tick == 5 {
+            // The first is too large, and the second never finds room.
+            let sizes = [5000, 3000].into_iter().chain([10; 50]);
+            sizes.for_each(|bytes| sender.add(two, request(bytes)).unwrap());
+        }
+
+        troubles.extend(sender.tick().troubles);
+        let mut queue = Vec::new();
+        sender.flush_all(&mut |to, message| {
+            only_frame(message.clone());
+            match message.len() {
+                4000.. => return Err(SendError::TooLarge),
+                bytes if bytes > 2000 || queue.len() == 8 => return Err(SendError::Full),
+                _ => queue.extend((to == two).then_some(message)),
+            }
+            Ok(())
+        });
+        for arrival in queue.into_iter().flat_map(|it| receiver.open(&it.into())) {
+            match arrival {
+                Arrival::Greeting(greeting) => drop(receiver.meet(&greeting)),
+                _ => arrived += 1,
+            }
+        }
+    }
+    assert_eq!(arrived, 50);
+    assert!(matches!(troubles[0], (_, Trouble::NoPieces { bytes: 5000.. })), "{troubles:?}");
 }

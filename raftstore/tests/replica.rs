@@ -351,12 +351,13 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
 
     let _two = join(2, None);
     assert_eq!(replicas(), 1);
-    // This is what a crash before the raise leaves behind.
+    // This store never runs, so it doesn't count.
     let interrupted = StoreChange::Join { start: 7, address: "3".to_owned(), replaces: None };
     assert_eq!(one.change_stores(&interrupted), Ok(3));
     until(|| one.stores().len() == 3);
+    assert_eq!(replicas(), 1);
     let four = join(4, None);
-    assert_eq!(replicas(), 3);
+    until(|| replicas() == 3);
     until(|| one.change_stores(&StoreChange::Leave(StoreId(3))).is_ok());
     one.watch().find(|view| view.voters == [1, 2, 4]).expect("it runs");
 

@@ -153,6 +153,26 @@ fn a_follower_lacking_compacted_entries_gets_a_snapshot() {
     assert_eq!((pr.matched, pr.next), (0, 12));
 }
 
+#[test]
+fn the_application_can_have_a_snapshot_sent_in_place_of_entries() {
+    let mut node = server(1, &[1, 2, 3]).after((11, 11)).lead();
+    node.take(accepted(2, 1, 12, 12));
+    node.raw.propose("13".into()).expect("it leads");
+    node.take(accepted(3, 1, 12, 12));
+    node.settle();
+    node.take(accepted(3, 1, 12, 13));
+    node.settle();
+
+    node.raw.send_snapshot(id(2));
+    assert!(node.progress(2).is_probing(), "the only snapshot is older than its log");
+    node.compact(13);
+    for _ in 0..2 {
+        node.raw.send_snapshot(id(2));
+    }
+    assert_eq!(of_kind(&node.settle(), Kind::Snapshot).len(), 1);
+    assert!(matches!(node.progress(2).flow, Flow::Snapshot { pending: 13 }));
+}
+
 /// etcd: TestIgnoreProvidingSnap. Only active followers get snapshots.
 #[test]
 fn an_inactive_follower_gets_no_snapshot() {

@@ -12,8 +12,8 @@ use std::path::Path;
 
 use harness::processes::{LONG, wait_for};
 use kv::store::RunningStore;
-use raftstore::VERSION;
 use raftstore::identity::ClusterId;
+use raftstore::{RegionId, VERSION};
 
 use crate::stores::{STORES, ask, start_cluster, unpack};
 
@@ -32,15 +32,19 @@ fn open_whole(dir: &Path) -> Vec<RunningStore> {
 }
 
 #[test]
-fn an_unsplit_cluster_with_one_voter_opens() {
+fn an_unsplit_cluster_with_one_voter_gets_three() {
     let dir = unpack("e1c60e6/unsplit");
     let running = open_whole(dir.path());
+    let voters = || Some(running[0].node().status(RegionId::FIRST)?.region.voters().count());
+    wait_for("three voters", LONG, || voters().filter(|count| *count == 3)).unwrap();
     running.iter().for_each(|store| store.stop().unwrap());
 }
 
 #[test]
-fn a_split_cluster_with_one_voter_opens() {
+fn a_split_cluster_with_one_voter_keeps_it() {
     let dir = unpack("e1c60e6/split");
     let running = open_whole(dir.path());
+    let first = running[0].node().status(RegionId::FIRST).unwrap().region;
+    assert!(first.is_chosen && first.replicas == 1, "{first:?}");
     running.iter().for_each(|store| store.stop().unwrap());
 }

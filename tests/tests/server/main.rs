@@ -25,6 +25,7 @@ mod security;
 #[cfg(target_os = "linux")]
 mod service;
 mod split_backup;
+mod unequal;
 mod upgrade;
 mod zones;
 

@@ -436,7 +436,7 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
     // This store was killed after the cluster had added it.
     let (data, peer) = (stores.data(2), stores.peer_address(2).to_string());
     fs::create_dir(&data).unwrap();
-    fs::write(data.join("joining"), [&77u64.to_le_bytes()[..], &[1]].concat()).unwrap();
+    fs::write(data.join("joining"), 77u64.to_le_bytes()).unwrap();
     wait_for("the join", LONG, || {
         ask(at, &["CTL", "JOIN", "77", &peer]).filter(|it| it.text() == "3")
     })
@@ -459,18 +459,28 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
 }
 
 #[test]
-fn a_store_that_never_ran_does_not_count_as_the_third() {
+fn a_store_that_never_ran_does_not_count_as_the_third_and_is_waited_for() {
     let mut stores = start(1);
     let at = stores.address(0);
     write(at, "k");
-    let join = || ask(at, &["CTL", "JOIN", "77", "127.0.0.1:1"]).filter(|it| it.text() == "2");
-    wait_for("the join", LONG, join).unwrap();
-    let join = || ask(at, &["CTL", "JOIN", "78", "127.0.0.1:2"]).filter(|it| it.text() == "3");
-    wait_for("the join", LONG, join).unwrap();
-
     let added = stores.add().unwrap();
     write(stores.address(added), "after a join");
-    assert_eq!(ask(at, &["CTL", "GET", "REPLICAS"]), Some(RedisReply::Integer(3)));
+    let join = || ask(at, &["CTL", "JOIN", "77", "127.0.0.1:1"]).filter(|it| it.text() == "3");
+    wait_for("the join", LONG, join).unwrap();
+    wait_for_stores(at, &["id=1", "id=2 role=learner", "id=3 change_waits_for=response"]);
+    assert_eq!(ask(at, &["CTL", "GET", "REPLICAS"]), Some(RedisReply::Integer(1)));
+
+    let log = stores.data(0).with_file_name("ctl");
+    let set = ["ctl", "--address", &at.to_string(), "set", "replicas", "3"].map(String::from);
+    let mut ctl = ChildProcess::start(Path::new(PROGRAM), &set, &log).unwrap();
+    wait_for_text(&log, "the change waits until this store is up and has caught up: id=3");
+    assert_eq!(ctl.ended(), None);
+
+    stores.add().unwrap();
+    let status = wait_for("ctl to end", LONG, || ctl.ended()).unwrap();
+    assert!(status.success(), "{}", fs::read_to_string(&log).unwrap());
+    let regions = ask(at, &["CTL", "REGIONS"]).unwrap().text();
+    assert!(regions.contains(" voters=1,2,4 "), "{regions}");
 }
 
 #[test]

@@ -20,8 +20,8 @@ const CONFIDENCE: f64 = 0.99;
 /// With fewer seeds, counts could all differ alike by chance, which would look like certainty.
 const SEEDS_MIN: usize = 8;
 
-/// A side fails more if its surplus of failed seeds exceeds this many standard deviations. That
-/// takes seven seeds if the other side has none, and happens by chance in under 1 % of all runs.
+/// If the old side has failed seeds too, a side only fails more if its surplus exceeds this many
+/// standard deviations. That happens by chance in under 1 % of all runs.
 const FAILURE_DEVIATIONS: f64 = 2.6;
 
 /// The name of the rows that sum up all kinds.
@@ -149,6 +149,7 @@ impl ServiceChanges {
         let chance = FAILURE_DEVIATIONS * (mended + broken).sqrt();
         match broken - mended {
             0.0 => "same",
+            _ if old.is_empty() => "worse",
             surplus if surplus > chance => "worse",
             surplus if surplus < -chance => "better",
             _ => "unclear",

@@ -188,9 +188,9 @@ fn await_voters(
         }
 
         if !was_done && began.elapsed() > EXPLAIN_AFTER {
-            let now = text(&connection.ask(&["CTL", "GET", "REPLICAS"])?);
-            if now.trim_end().parse() != Ok(count) {
-                let text = format!("replicas has since been set to {}", now.trim_end());
+            let now = text(&connection.ask(&["CTL", "GET", "REPLICAS"]).unwrap_or_default());
+            if let Some(other) = now.trim_end().parse().ok().filter(|it: &usize| *it != count) {
+                let text = format!("replicas has since been set to {other}");
                 return Err(AskError::Refused { address: address.to_owned(), text });
             }
             let stores = connection.ask(&["CTL", "STORES"]).unwrap_or_default();

@@ -59,7 +59,7 @@ pub(crate) enum JoinError {
     NotAdded(StoreId),
     #[error(
         "each store of this cluster needs about {} MiB of memory, but --max-memory is {} MiB here. Raise it, or first \
-         split the cluster's data with `raftkv ctl set region-bytes auto`", .needed >> 20, .max >> 20
+         split the cluster's data, e.g. with `raftkv ctl set region-bytes 16mb`", .needed >> 20, .max >> 20
     )]
     TooSmall { needed: u64, max: u64 },
 }

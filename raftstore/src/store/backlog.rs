@@ -95,6 +95,10 @@ impl Backlog {
         Verdict::Hold
     }
 
+    pub(super) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// Returns the regions whose proposals no longer wait, for better or worse.
     pub(super) fn release(&mut self, now: u64) -> BTreeSet<RegionId> {
         self.refuses_at.take_if(|_| self.total.proposed <= self.proposed_max);

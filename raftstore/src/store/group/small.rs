@@ -24,11 +24,12 @@ pub(super) type SmallStores = BTreeMap<StoreId, Lack>;
 
 impl<M: Machine> Group<M> {
     pub(crate) fn set_small_stores(&mut self, stores: &[StoreId]) {
-        self.small.values_mut().for_each(|lack| *lack = Lack::Snapshot);
-        // A follower doesn't see the snapshot arrive.
-        if !self.is_leader() {
-            self.small.clear();
-        }
+        // Only the leader sees a snapshot arrive, and voters have missed nothing.
+        let is_leader = self.is_leader();
+        self.small.retain(|store, lack| {
+            *lack = Lack::Snapshot;
+            is_leader && self.region.voters().all(|voter| voter != *store)
+        });
         self.small.extend(stores.iter().map(|store| (*store, Lack::Memory)));
     }
 

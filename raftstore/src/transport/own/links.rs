@@ -107,13 +107,14 @@ impl Links {
     pub(super) fn add(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {
         let (kind, frame) = match packet {
             Packet::Raft(messages) => {
-                self.state.lock().session(to)?;
+                // A heartbeat or a vote may still fit after an append that doesn't.
                 let durable = self.claim.durable();
-                return messages.iter().try_for_each(|it| {
+                let added = messages.iter().map(|it| {
                     let frame =
                         encoded(|out| frame::encode_messages(durable, slice::from_ref(it), out));
                     self.add_frame(to, Kind::of(it), frame)
                 });
+                return added.fold(Ok(()), Result::and);
             }
             Packet::Request { body, .. } | Packet::Reply { body, .. }
                 if body.len() > SERVICE_BYTES_MAX =>

@@ -307,10 +307,12 @@ impl Running {
         let mut calls = Vec::new();
         while self.retries.take(&mut calls, None) != Woken::Closed {
             calls.clear();
-            while self.links.flush_all(&mut |to, message| self.transport.send(to, message))
-                && !self.retries.sleep(Instant::now() + RETRY_PAUSE)
-            {}
+            while self.flush_all() && !self.retries.sleep(Instant::now() + RETRY_PAUSE) {}
         }
+    }
+
+    fn flush_all(&self) -> bool {
+        self.links.flush_all(&mut |to, message| self.transport.send(to, message))
     }
 
     fn carry_out(&self, Actions { lost, troubles }: Actions, receiver: &dyn Receiver) {
@@ -323,7 +325,7 @@ impl Running {
                 log::warn!("store {}: cannot send to store {to}: {trouble}{remark}", self.store);
             }
         }
-        if self.links.flush_all(&mut |to, message| self.transport.send(to, message)) {
+        if self.flush_all() {
             let _ = self.retries.offer((), 0, 1);
         }
     }

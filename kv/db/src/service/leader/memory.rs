@@ -2,14 +2,14 @@
 //!
 //! With several regions, each store says in its beats whether it is full. Before the first split, all
 //! stores hold the same data, so a leader needn't wait for that news. It compares its own use with
-//! their limits, also while they lag or are down:
+//! the last limits that it has heard since its start, also of stores that lag or are down:
 //!
 //! | a store with a lower limit | when the data exceeds that |
 //! |---|---|
 //! | votes | Writes that may add data are refused. |
 //! | is a learner | It gets no more of the data, until that fits with an eighth to spare. |
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use raftstore::machine::Room;
@@ -31,16 +31,21 @@ const FREE_MIN: u64 = 16;
 
 #[derive(Default)]
 pub(super) struct Smaller {
-    /// Some store has a lower limit than this one, and the cluster has yet to split.
-    exist: AtomicBool,
+    /// By how much the lowest of [`Leader::lower_limits`] is below this store's.
+    gap: AtomicU64,
     /// See [`Room::small_stores`].
     outgrown: Mutex<Vec<StoreId>>,
 }
 
 impl Leader {
-    /// Takes note of the limits after a beat. With equal ones, writes then need no look at them.
+    /// Takes note of the limits after a beat. Writes only look at them once they may be near.
     pub(crate) fn review_limits(&self) {
-        self.smaller.exist.store(!self.lower_limits().is_empty(), Ordering::Relaxed);
+        let first = self.context.host.status(RegionId::FIRST);
+        // The directory exists for a moment before the keys leave the first region.
+        let has_all_keys = first.is_some_and(|it| it.region.end_key.is_empty());
+        let lowest = self.lower_limits().into_iter().map(|(_, max)| max).min();
+        let gap = lowest.filter(|_| has_all_keys).map_or(0, |it| self.admission.memory.max - it);
+        self.smaller.gap.store(gap, Ordering::Relaxed);
     }
 
     /// Checks that all voters of a region have memory for a request.
@@ -74,7 +79,10 @@ impl Leader {
 
         // The stores that still get entries apply them even while this one doesn't.
         let following = smaller.iter().filter(|(store, _)| !outgrown.contains(store));
-        let max = following.map(|(_, max)| *max).min().unwrap_or(memory.max);
+        let max = match outgrown.is_empty() {
+            true => self.lowest_limit(),
+            false => following.map(|(_, max)| *max).min().unwrap_or(memory.max),
+        };
         room.backlog_bytes_max = max.saturating_sub((memory.used)()).max(max / FREE_MIN) / BACKLOG;
         room
     }
@@ -106,15 +114,20 @@ impl Leader {
         }
     }
 
+    /// Returns the stores whose limits the data may exceed, each with its limit.
     fn smaller_stores(&self) -> Vec<(StoreId, u64)> {
-        if self.smaller.exist.load(Ordering::Relaxed) { self.lower_limits() } else { Vec::new() }
+        let memory = &self.admission.memory;
+        let lowest = self.lowest_limit();
+        let is_near = lowest < memory.max && memory.footprint() > lowest / 8 * 7;
+        if is_near { self.lower_limits() } else { Vec::new() }
     }
 
-    /// Returns the last known limits that are below this store's, or none once the cluster has split.
+    fn lowest_limit(&self) -> u64 {
+        self.admission.memory.max - self.smaller.gap.load(Ordering::Relaxed)
+    }
+
+    /// Returns the last known limits that are below this store's.
     fn lower_limits(&self) -> Vec<(StoreId, u64)> {
-        if self.context.shared.has_directory() {
-            return Vec::new();
-        }
         let health = self.context.health().lock();
         let limits = health.stores.iter().map(|(store, (_, report))| (*store, report.memory_max));
         limits.filter(|(_, max)| *max < self.admission.memory.max).collect()

@@ -18,10 +18,10 @@ use crate::types::{NAMED_MAX, NodeId, Snapshot, SnapshotMeta, Term};
 /// Sends a snapshot to `to`. Returns false if the follower wasn't active recently, or there's no
 /// snapshot that is recent enough.
 pub(crate) fn send(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
-    pr.recent_active && offer(server, pr, to)
-}
+    if !pr.recent_active {
+        return false;
+    }
 
-fn offer(server: &mut Server, pr: &mut Progress, to: NodeId) -> bool {
     // Without a suitable snapshot, we try again after the next reply to a heartbeat.
     let needed = server.log.terms.compacted.index.max(pr.next);
     let snapshot = match server.log.storage().snapshot() {
@@ -57,7 +57,10 @@ pub(crate) fn send_unasked(server: &mut Server, leader: &mut Leader, to: NodeId)
     if !matches!(pr.flow, Flow::Snapshot { .. }) {
         pr.become_probe();
         pr.paused = true;
-        offer(server, pr, to);
+        // The caller vouches for it, but that must not count for a quorum.
+        let was_active = std::mem::replace(&mut pr.recent_active, true);
+        send(server, pr, to);
+        pr.recent_active = was_active;
     }
 }
 

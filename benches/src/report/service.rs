@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn failed_seeds_are_measured_and_compared() {
         for (old, new, verdict) in
-            [(0, 0, "same"), (0, 6, "unclear"), (1, 8, "worse"), (9, 0, "better")]
+            [(0, 0, "same"), (0, 1, "worse"), (1, 7, "unclear"), (1, 8, "worse"), (9, 0, "better")]
         {
             let changes = ServiceChanges::new([parse("calm", 1, old), parse("calm", 1, new)]);
             assert_eq!(changes.failure_verdict(), verdict);

@@ -14,9 +14,7 @@ use std::cmp::Ordering;
 
 use raft::{ConfChange, ConfChangeKind, ConfChangeSingle, NodeId};
 
-use super::Region;
-use super::is_quorum;
-use crate::cluster::VOTERS_MIN;
+use super::{Region, VOTERS_MIN, is_quorum};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {

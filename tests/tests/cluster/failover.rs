@@ -140,7 +140,7 @@ fn an_election_does_not_wait_for_a_voter_that_it_can_do_without() {
 }
 
 #[test]
-fn the_clients_of_a_follower_do_not_outrun_a_leader_whose_disk_stalls() {
+fn the_clients_of_a_follower_do_not_wait_for_a_leader_whose_disk_stalls() {
     for seed in [0, 2, 4] {
         let (mut cluster, mut clients) = (led_by_s1(3, seed), Clients::default());
         let until = cluster.now() + ELECTION_TIMEOUT - 2 * TICK;
@@ -149,8 +149,6 @@ fn the_clients_of_a_follower_do_not_outrun_a_leader_whose_disk_stalls() {
         clients.run_for(&mut cluster, ELECTION_TIMEOUT - 3 * TICK);
 
         let applied = |store| cluster.status(store).expect("a replica").applied;
-        assert!(applied(S2) > applied(S1) && clients.answered.is_empty(), "seed {seed}");
-        clients.run_for(&mut cluster, 3 * TICK);
-        assert!(clients.answered.len() >= 20, "seed {seed}");
+        assert!(applied(S2) > applied(S1) && clients.answered.len() >= 20, "seed {seed}");
     }
 }

@@ -1,7 +1,8 @@
-//! Data of an old cluster version needs only a majority to reach the current one.
+//! Data of an old cluster version needs only a majority to reach the previous release's, and all stores for the current one.
 
 use harness::processes::{LONG, wait_for};
 use kv::store::RunningStore;
+use raftstore::cluster::OLDEST_VERSION;
 use raftstore::identity::{Claim, ClusterId, Settings};
 use raftstore::transport::local::Network;
 use raftstore::{StoreId, VERSION};
@@ -16,11 +17,11 @@ const VERSION_3: Fixture = ("182da50", CLUSTER, ["tail", "kept"]);
 const VERSION_8: Fixture = ("97356ae", ClusterId(0), ["d:renamed", "abxyz"]);
 const VERSION_12: Fixture = ("e217fef", ClusterId(16_668_602_738_811_220_814), ["z", "3"]);
 
-/// Checks that a store has the old key and these new ones, and the current version in all regions.
-fn serves(store: &RunningStore, [key, value]: [&str; 2], new: &str) {
+/// Checks that a store has the old key and these new ones, and this version in all regions.
+fn serves(store: &RunningStore, [key, value]: [&str; 2], new: &str, version: u32) {
     assert_eq!(ask(store, &format!("GET {key}")), value);
     assert_eq!([ask(store, "GET b:new"), ask(store, "GET y:new")], [new; 2]);
-    let is_current = || store.node().statuses().iter().all(|it| it.region.version == VERSION);
+    let is_current = || store.node().statuses().iter().all(|it| it.region.version == version);
     wait_for("the version", LONG, || is_current().then_some(())).unwrap();
 }
 
@@ -37,14 +38,14 @@ fn two_of_three_stores_serve_and_the_third_catches_up() {
         let [one, three] = [1, 3].map(start);
         assert_eq!(ask(&one, "CTL SPLIT x"), "OK", "{release}");
         write(&one, "1");
-        [&one, &three].into_iter().for_each(|store| serves(store, pair, "1"));
+        [&one, &three].into_iter().for_each(|store| serves(store, pair, "1", OLDEST_VERSION));
 
         // From here on, no write commits without the store that was down.
         let two = start(2);
-        serves(&two, pair, "1");
+        serves(&two, pair, "1", VERSION);
         one.stop().unwrap();
         write(&three, "2");
-        serves(&two, pair, "2");
+        serves(&two, pair, "2", VERSION);
         [two, three].iter().for_each(|store| store.stop().unwrap());
     }
 }
@@ -56,7 +57,7 @@ fn repair((release, cluster, pair): Fixture) {
     wait_for("the repair", LONG, || is_done().then_some(())).unwrap();
 
     write(&store, "1");
-    serves(&store, pair, "1");
+    serves(&store, pair, "1", VERSION);
     store.stop().unwrap();
 }
 
@@ -96,13 +97,16 @@ fn a_store_that_is_too_old_gets_no_entry_until_it_is_upgraded() {
 
     let (old, new) = (start(3, 12), [1, 2].map(|id| start(id, VERSION)));
     write(&new[0], "1");
-    serves(&new[1], pair, "1");
+    serves(&new[1], pair, "1", OLDEST_VERSION);
     assert!(
-        old.node().statuses().iter().all(|it| it.leader.is_none() && it.region.version < VERSION)
+        old.node()
+            .statuses()
+            .iter()
+            .all(|it| it.leader.is_none() && it.region.version < OLDEST_VERSION)
     );
     old.stop().unwrap();
 
     let upgraded = start(3, VERSION);
-    serves(&upgraded, pair, "1");
+    serves(&upgraded, pair, "1", VERSION);
     new.iter().chain([&upgraded]).for_each(|store| store.stop().unwrap());
 }

@@ -30,7 +30,7 @@ fn the_smallest_voter_limits_the_cluster_and_is_named() {
         || stores.ask(0, &["APPEND", "more", "x"]).filter(|it| it.text().starts_with("OOM "));
     let refusal =
         fill(&stores, 48).unwrap_or_else(|| wait_for("OOM", LONG, refused).unwrap().text());
-    assert!(refusal.ends_with("The full store is store 3"), "{refusal}");
+    assert!(refusal.ends_with(". Store 3 is full"), "{refusal}");
 }
 
 #[test]

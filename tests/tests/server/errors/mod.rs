@@ -86,8 +86,9 @@ impl SeenErrors {
     fn note(&self, what: &str, reply: RedisReply, begin: &str) {
         match reply {
             RedisReply::Error(text) if text.starts_with(begin) => {
-                // Any error may be followed by the region that has caused it.
-                self.0.lock().extend(text.split(". Region ").next().map(str::to_owned));
+                // Any error may be followed by the region that has caused it, and `OOM` by the store.
+                let cause = if text.starts_with("OOM ") { ". Store " } else { ". Region " };
+                self.0.lock().extend(text.split(cause).next().map(str::to_owned));
             }
             other => panic!("{what:.80}: not {begin:?} but {other:?}"),
         }

@@ -98,7 +98,7 @@ impl Leader {
             true => stores.max_by_key(|it| (health.is_full(*it, now), load(&health, *it))),
             false => first.region.voters().min_by_key(|it| (max(*it), Some(*it) != first.leader)),
         };
-        store.map(|store| format!("The full store is store {store}"))
+        store.map(|store| format!("Store {store} is full"))
     }
 
     fn log_outgrown<'a>(&self, stores: impl Iterator<Item = &'a StoreId>) {

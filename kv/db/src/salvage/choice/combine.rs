@@ -15,7 +15,7 @@ use raftstore::store::repair::has_majority;
 use raftstore::{Region, RegionId, StoreId};
 
 use super::gaps::Gaps;
-use super::locks::{Homes, lost_shares};
+use super::locks::{Homes, is_merging, lost_shares};
 use super::{Candidates, KeyRange, Part, Replica, Risk, Salvaged, Warning, is_ahead, joined};
 use crate::engine::rows::ledger;
 use crate::machine::flatten::{Head, RegionTime};
@@ -110,7 +110,12 @@ impl Candidates {
 
         let ranked = self.ranked().into_iter();
         let going_on = ranked.filter(|(replica, loss)| {
-            older[0].predates(replica) || self.goes_on(replica, *loss, older)
+            // A newer layer has handed this down for its open merge, and other regions have its keys
+            // here. It has taken no writes since its repair, so it mustn't stop short of their copies.
+            let is_merged = *loss == Some(Risk::Outdated)
+                && !self.layer.stores.contains(&replica.store)
+                && is_merging(replica);
+            (older[0].predates(replica) && !is_merged) || self.goes_on(replica, *loss, older)
         });
         let going_on: BTreeSet<RegionId> = going_on.map(|(replica, _)| replica.id()).collect();
 

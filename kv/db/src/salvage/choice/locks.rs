@@ -101,6 +101,10 @@ pub(super) fn lost_shares(home: &Replica, layers: &[Candidates]) -> Vec<Warning>
     lost.map(|(Ticket { region, .. }, _)| Warning::Share { home, region }).collect()
 }
 
+pub(super) fn is_merging(replica: &Replica) -> bool {
+    locks(replica).any(|(.., saved)| saved.lock().scope == Scope::Merge)
+}
+
 /// Returns the locks of a replica, each with its ticket and its home.
 fn locks(replica: &Replica) -> impl Iterator<Item = (Ticket, RegionId, SavedLock)> {
     ledger::locks(&replica.data).into_iter().filter_map(|index| {

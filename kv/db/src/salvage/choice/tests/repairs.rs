@@ -99,6 +99,23 @@ fn a_region_that_waits_for_a_merge_only_gives_way_to_a_lost_neighbor() {
 }
 
 #[test]
+fn a_region_that_waits_for_a_merge_gives_way_to_its_successor_through_several_layers() {
+    let (home, on_conflict) = (Home::Locked(HOME), OnConflict::Fail);
+    let lock = Lock { time: 0, home, version: 3, scope: Scope::Merge, on_conflict, share: &[] };
+    let waiting = changed(alone_on(1, right(ONCE, "stale")), |batch| {
+        ledger::add_lock(batch, 5, &lock, &Claim::of_lock(&lock));
+    });
+
+    // On the lost stores, the merge has ended, and a later split has given the keys to region 6.
+    let successor = || replica(6, 7, ["m", ""], (2, 9), "new");
+    let oldest = vec![right((2, 9), "stale"), successor()];
+    let mut all = candidates([(&[2, 3], vec![waiting]), (&[3], vec![successor()]), (&[], oldest)]);
+    let row = Row::new(Region::clone(&successor().committed), Standing::Live, RegionId::FIRST);
+    all[1].directory = Directory::of(Header { next_id: 7, ..Header::default() }, [row]);
+    assert_eq!(pairs(&combine(all)), "n=new z=new");
+}
+
+#[test]
 fn a_region_from_between_two_repairs_never_gives_way_to_the_stores_from_before_the_first() {
     // The second repair has given up store 2, whose directory is missing.
     for (id, expected) in [(100_004, "a=lost n=new z=new"), (4, "a=lost n=lost z=lost")] {

@@ -12,6 +12,7 @@
 //! - An [`operator`] who follows the messages finishes, and never gives up a living store.
 //! - After a refusal, `recover` saves no less from the survivors than before.
 //! - No region is refused as outdated unless a survivor lags in its range, or in the first region.
+//!   While the first region has a tail, any lag also counts for that one.
 //! - A repair loses no committed entry if every majority includes a survivor.
 //! - It only touches the regions of its preview.
 //! - A key that a store has served since the last fault stays served.
@@ -263,10 +264,20 @@ impl LossRun<'_> {
     }
 
     fn differing_replicas(&mut self) -> Vec<Arc<Region>> {
-        self.ranges(|it, other| {
+        let mut lags = self.ranges(|it, other| {
             it.region.epoch != other.region.epoch
                 || it.region.id == RegionId::FIRST && it.applied != other.applied
-        })
+        });
+
+        // The first region's tail may report a merge that a survivor has missed. With a leader, the
+        // directory would then drop the only copy of the merged keys.
+        if !lags.is_empty() {
+            let statuses = self.statuses().into_iter().map(|(_, it)| it);
+            let tails =
+                statuses.filter(|it| it.region.id == RegionId::FIRST && it.applied < it.last);
+            lags.extend(tails.map(|it| it.region));
+        }
+        lags
     }
 
     /// Returns where a survivor has both a shorter log and an older range than another. If no store

@@ -23,6 +23,8 @@ pub(super) struct Changes {
     pub(super) boundaries: Arc<Mutex<BTreeSet<Bytes>>>,
     /// A store has confirmed the leader zone.
     pub(super) has_leader_zone: Arc<Mutex<bool>>,
+    /// This store was chosen by hand to lead the first region, which overrides that zone.
+    pub(super) first_leader: Option<StoreId>,
 }
 
 impl TroubleRun<'_> {

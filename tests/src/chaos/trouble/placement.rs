@@ -152,7 +152,8 @@ pub(super) fn judge_rest(
             cluster.judge_balance(region, judged)?;
         }
 
-        if *changes.has_leader_zone.lock() {
+        let is_chosen = region.id == RegionId::FIRST && changes.first_leader == Some(leader);
+        if *changes.has_leader_zone.lock() && !is_chosen {
             count(judged, "judged: zone of a leader");
             if cluster.is_led_from_afar(region, plan) {
                 return Err(format!("a leader is outside of its zone: {leader:?} of {region:?}"));

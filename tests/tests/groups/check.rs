@@ -8,7 +8,7 @@ use harness::cluster::Cluster;
 use harness::filter::MessageKind;
 use kv_db::Cf;
 use kv_db::command::summary::{disk_probe, is_admin};
-use raft::{Entries, EntryKind, Index, LogId, Term};
+use raft::{Entries, Entry, EntryKind, Index, LogId, Term};
 use raftstore::codec::message::PeerMessage;
 use raftstore::command::{Command, CommandKind};
 use raftstore::store::RegionStatus;
@@ -59,19 +59,11 @@ fn written(cluster: &Cluster, store: StoreId, region: RegionId) -> Option<Entrie
 /// The numbers of all writes in `entries`. They must be in order, and each one must match a
 /// write that was sent.
 fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> {
-    // The stores write these by themselves. The probe takes a slow disk.
-    let is_own = |body: &[u8]| is_admin(body) || *body == disk_probe()[..];
-
     let mut numbers = Vec::new();
     for entry in entries.iter() {
         let at = format!("{:?} on {store:?}, {}", group.region, entry.id);
-        let data = &entry.entry.data;
-        if entry.entry.kind != EntryKind::Normal || data.is_empty() {
-            continue;
-        }
-        let command = Command::decode(data).unwrap_or_else(|why| panic!("{at}: {why}"));
-        if command.kind == CommandKind::Application && !is_own(command.body) {
-            let number = group.written.get(data);
+        if !is_own(entry.entry, &at) {
+            let number = group.written.get(&entry.entry.data);
             let number = *number.unwrap_or_else(|| panic!("{at}: this was never sent"));
             assert!(
                 numbers.last().is_none_or(|last| *last < number),
@@ -81,6 +73,18 @@ fn numbers(group: &RegionClient, store: StoreId, entries: &Entries) -> Vec<u64> 
         }
     }
     numbers
+}
+
+/// Returns whether the stores write such an entry by themselves: after an election, a checkpoint or a
+/// jump of the clock, or on a slow disk.
+fn is_own(entry: &Entry, at: &str) -> bool {
+    if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+        return true;
+    }
+    let command = Command::decode(&entry.data).unwrap_or_else(|why| panic!("{at}: {why}"));
+    command.kind != CommandKind::Application
+        || is_admin(command.body)
+        || *command.body == disk_probe()[..]
 }
 
 /// Checks that all log entries of running stores are readable, and match the writes that were sent.
@@ -177,32 +181,30 @@ impl Idle {
         Idle { statuses }
     }
 
-    /// Checks that idle groups are unchanged. Returns the number of replicas that are exempt, since
-    /// they have a new leader, or entries for a jump of the machine's clock.
+    /// Checks that only the stores' own work has changed idle groups, which real threads may do at any
+    /// time. Returns the number of replicas that it has changed.
     pub(crate) fn unchanged(self, cluster: &mut Cluster, load: &RegionLoad) -> usize {
-        let now = Idle::now(cluster, load).statuses;
-        let mut elections = 0;
-        for (of, before) in &self.statuses {
-            if now[of].term == before.term && !has_only_admin_after(cluster, *of, before.last) {
-                assert_eq!(&now[of], before, "{of:?} was idle");
-            } else {
-                elections += 1;
+        let mut changed = 0;
+        for (of, mut now) in Idle::now(cluster, load).statuses {
+            let before = &self.statuses[&of];
+            changed += usize::from(now != *before);
+
+            let entries = written(cluster, of.0, of.1).unwrap_or_default();
+            for it in entries.iter().filter(|it| it.id.index > before.last) {
+                let at = format!("{of:?} was idle, {}", it.id);
+                assert!(is_own(it.entry, &at), "{at}");
+            }
+            assert_eq!(now.region, before.region, "{of:?} was idle");
+
+            // A replica only compacts its log after its next checkpoint.
+            now.compacted = before.compacted;
+            let is_settled = now.leader.is_some() && before.leader.is_some();
+            if is_settled && (now.term, now.last) == (before.term, before.applied) {
+                assert_eq!(&now, before, "{of:?} was idle");
             }
         }
-        elections
+        changed
     }
-}
-
-/// Returns whether a log has entries after `index`, and all of them are admin commands.
-fn has_only_admin_after(
-    cluster: &Cluster,
-    (store, region): (StoreId, RegionId),
-    index: Index,
-) -> bool {
-    let entries = written(cluster, store, region).unwrap_or_default();
-    let mut later = entries.iter().filter(|it| it.id.index > index).peekable();
-    later.peek().is_some()
-        && later.all(|it| Command::decode(&it.entry.data).is_ok_and(|it| is_admin(it.body)))
 }
 
 /// Counts the messages of idle groups, except for heartbeats.

@@ -90,9 +90,9 @@ impl Scenario {
         }
         load.rest(cluster);
         check::level(cluster, load);
-        let elections = idle.unchanged(cluster, load);
+        let changed = idle.unchanged(cluster, load);
         if self.is_calm {
-            assert_eq!((elections, words.take()), (0, 0), "elections, and messages of idle groups");
+            assert_eq!((changed, words.take()), (0, 0), "changes and messages of idle groups");
         }
     }
 

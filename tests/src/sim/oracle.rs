@@ -28,6 +28,8 @@
 //! | 24 | a repair only drops entries that no running store has committed | exempt from 5 and 7 | every event |
 //! | 25 | no two locks get the same ticket | | every answer |
 //! | 26 | a tail that a repair commits contradicts no committed entry | exempt from 7 | every event |
+//! | 27 | a repair keeps the requests in the tail of a survivor with the highest commit index | exempt from 5 and 7 | every event |
+//! | 28 | such a tail has no change of members, no split and no commit of a transaction | | every apply |
 //!
 //! [^1]: Until a received snapshot is installed, only `compacted ≤ commit` holds.
 //!
@@ -40,6 +42,8 @@
 //! Checks 13, 14, 17 and 18 require a cluster that has settled, and are
 //! implemented in [`crate::chaos`].
 
+mod repairs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -50,12 +54,11 @@ use raft::{
 };
 use raftstore::applier::{LogEvent, Task};
 use raftstore::machine::{Machine, SPLIT_START};
-use raftstore::store::repair::Repair;
-use raftstore::store::tail::TailOrder;
 use raftstore::store::{Batch, Store};
 use raftstore::wal::WalStats;
 use raftstore::{Epoch, Region, RegionId, StoreId};
 
+pub(crate) use self::repairs::Repaired;
 use crate::sim::shadow::Shadow;
 use crate::sim::trace::Digest;
 
@@ -104,6 +107,12 @@ fn check_commit(
     ))
 }
 
+/// Returns the voters whose majority decides. Of a joint configuration, that is the outgoing half.
+fn deciding(members: &Membership) -> &[NodeId] {
+    let outgoing = members.voters.outgoing.voters();
+    if outgoing.is_empty() { members.voters.incoming.voters() } else { outgoing }
+}
+
 /// The first entry to be committed at an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Committed {
@@ -140,16 +149,6 @@ struct SeenState {
     is_leader: bool,
 }
 
-/// A region that a repair has continued.
-#[derive(Clone, Debug)]
-pub(crate) struct Repaired {
-    pub(crate) region: RegionId,
-    /// If it has lost a committed entry: the stores that could vote when that was committed, and those
-    /// that the survivor took for the voters. Of a joint configuration, the outgoing half counts.
-    /// A voter without a replica is `None`.
-    pub(crate) lost_among: Option<[Vec<Option<StoreId>>; 2]>,
-}
-
 #[derive(Debug, Default)]
 pub struct Oracles {
     leaders: BTreeMap<(RegionId, Term), NodeId>,
@@ -177,6 +176,8 @@ pub struct Oracles {
     forced: BTreeSet<(RegionId, Term)>,
     /// The ends of the tails that repairs are committing.
     tails: BTreeMap<RegionId, LogId>,
+    /// The entries of tails that repairs have committed along with their own.
+    forced_tails: BTreeSet<(RegionId, LogId)>,
     /// The voters that have committed the entries from an index on.
     voters: BTreeMap<RegionId, Vec<(Index, Vec<NodeId>)>>,
     pub(crate) repaired: Vec<Repaired>,
@@ -241,48 +242,6 @@ impl Oracles {
         }
     }
 
-    pub(super) fn on_repair(&mut self, order: &Repair) {
-        if let Repair::Force(force) = order {
-            self.forced.insert((force.region, force.term));
-        }
-    }
-
-    pub(super) fn on_tail_order(&mut self, order: &TailOrder) {
-        if let TailOrder::Commit(region, end) = order {
-            self.tails.insert(*region, *end);
-        }
-    }
-
-    /// Lets an entry of a repair replace the history from its index on.
-    fn on_forced(&mut self, region: RegionId, id: LogId, voters: &[NodeId]) -> Result<(), String> {
-        let (log, at) = (self.committed.entry(region).or_default(), id.index as usize - 1);
-        if log.get(at).is_some_and(|it| it.term == id.term) {
-            return Ok(());
-        }
-
-        if log[at - 1].term != id.term {
-            let mut others =
-                self.seen.iter().filter(|(key, it)| key.1 == region && it.term < id.term);
-            if let Some(((store, _), _)) = others.find(|(_, it)| it.commit >= id.index) {
-                let what = format!("entry {id} replaces one that store {store} has committed");
-                return Err(broken("a repair keeps what survivors have committed", region, &what));
-            }
-            self.states.retain(|(of, index), _| *of != region || *index < id.index);
-
-            let history = self.voters.entry(region).or_default();
-            history.retain(|(from, _)| *from <= id.index);
-            let store = |key| self.stores_of.get(&key).filter(|_| !self.dropped.contains(&key));
-            let stores =
-                |voters: &[NodeId]| voters.iter().map(|it| store((region, *it)).copied()).collect();
-            let then = history.last().filter(|_| at < log.len());
-            let lost_among = then.map(|(_, then)| [stores(then), stores(voters)]);
-            self.repaired.push(Repaired { region, lost_among });
-        }
-        log.truncate(at);
-        log.push(Committed { term: id.term, by: id.term, content: None });
-        Ok(())
-    }
-
     /// Forgets the history of a region whose id will be given to another.
     pub(super) fn forget(&mut self, region: RegionId) {
         self.leaders.retain(|key, _| key.0 != region);
@@ -294,6 +253,7 @@ impl Oracles {
         self.children.remove(&region);
         self.ends.remove(&region);
         self.voters.remove(&region);
+        self.forced_tails.retain(|key| key.0 != region);
     }
 
     /// Notes that the first region's log begins after the last entry of a backup.
@@ -411,6 +371,7 @@ impl Oracles {
         if old.commit < compacted {
             self.on_snapshot(region, raw.compacted())?;
         }
+        self.on_forced(region, raw, old.commit.max(compacted), disks)?;
         for index in old.commit.max(compacted) + 1..=now.commit {
             let Some(term) = raw.term_at(index) else {
                 let what = format!("entry {index} is committed, but not in the log");
@@ -446,12 +407,7 @@ impl Oracles {
         disks: &[&Shadow],
     ) -> Result<(), String> {
         self.checks += 1;
-        let (incoming, outgoing) =
-            (members.voters.incoming.voters(), members.voters.outgoing.voters());
-        let deciding = if outgoing.is_empty() { incoming } else { outgoing };
-        if self.forced.contains(&(region, id.term)) {
-            return self.on_forced(region, id, deciding);
-        }
+        let deciding = deciding(members);
         let log = self.committed.entry(region).or_default();
         let stores_of = &self.stores_of;
         let next = log.len() as u64 + 1;
@@ -535,6 +491,7 @@ impl Oracles {
             return self.on_snapshot(*region, *last);
         }
         let Task::Apply { region, apply } = task else { return Ok(()) };
+        apply.entries().iter().try_for_each(|entry| self.check_forced_tail(*region, entry))?;
         let log = self.committed.entry(*region).or_default();
         for entry in apply.entries().iter() {
             self.checks += 1;

@@ -4,7 +4,8 @@
 //! show the order of all requests, and no search is needed.
 //!
 //! A request is *excused* if it began before a repair that affects it. All others must be atomic and
-//! strictly serializable. Even an excused one takes effect at most once, and never after a refusal.
+//! strictly serializable. Even an excused one takes effect at most once. It only does so after a refusal if
+//! a repair has kept the tail of a survivor that had missed an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,17 @@ pub(super) struct Call {
     pub(super) began: Time,
     pub(super) answer: Option<(Time, Answer)>,
     pub(super) is_excused: bool,
+    /// A repair may have kept its entry, although another had replaced that.
+    pub(super) may_revive: bool,
+}
+
+/// The two ways in which a repair may make an answer false, with the number of writes.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Harms {
+    /// Acknowledged, but lost.
+    pub(super) given_up: u64,
+    /// Refused, but applied.
+    pub(super) revived: u64,
 }
 
 /// Where a request is in each of its lists. A write lies between the reads before and after it.
@@ -35,7 +47,12 @@ impl Call {
         Request::new(appends.chain(self.keys.iter().cloned().map(Op::get)).collect())
     }
 
-    pub(super) fn is_refused(&self) -> bool {
+    /// Returns whether nothing can excuse an effect of this request.
+    pub(super) fn is_ruled_out(&self) -> bool {
+        self.is_refused() && !self.may_revive
+    }
+
+    fn is_refused(&self) -> bool {
         matches!(&self.answer, Some((_, Err(why))) if !why.is_unknown())
     }
 
@@ -59,14 +76,14 @@ pub(super) fn numbers(list: &[u8]) -> Vec<usize> {
         .collect()
 }
 
-/// Checks the requests against the final lists, and counts the acknowledged writes that are lost.
-pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Result<u64, String> {
+/// Checks the requests against the final lists, and counts the excused harms.
+pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Result<Harms, String> {
     let mut places = vec![Places::new(); calls.len()];
     for (key, list) in lists {
         for (at, &number) in list.iter().enumerate() {
             let is_asked = calls
                 .get(number)
-                .is_some_and(|it| it.is_write && it.keys.contains(key) && !it.is_refused());
+                .is_some_and(|it| it.is_write && it.keys.contains(key) && !it.is_ruled_out());
             if !is_asked || places[number].insert(key, 2 * at + 1).is_some() {
                 return Err(format!(
                     "a write took effect twice, or despite a refusal: {number} in {key:?}"
@@ -75,14 +92,15 @@ pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Resu
         }
     }
 
-    let mut given_up = 0;
+    let mut harms = Harms::default();
     let mut ordered = Vec::new();
     for (number, (call, mut places)) in calls.iter().zip(places).enumerate() {
         let has_effect = call.succeeded_at().is_some() || !places.is_empty();
         let is_whole = !call.is_write
             || call.keys.iter().all(|key| places.contains_key(key) || !lists.contains_key(key));
         if call.is_excused || !has_effect {
-            given_up += u64::from(call.succeeded_at().is_some() && !is_whole);
+            harms.given_up += u64::from(call.succeeded_at().is_some() && !is_whole);
+            harms.revived += u64::from(call.is_refused() && has_effect);
             continue;
         }
         if !is_whole {
@@ -100,7 +118,7 @@ pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Resu
         }
         ordered.push((call, places));
     }
-    check_order(&ordered).map(|()| given_up)
+    check_order(&ordered).map(|()| harms)
 }
 
 /// Checks that one order of the requests fits all lists, and the times at which they ran.
@@ -129,7 +147,16 @@ mod tests {
     use super::*;
 
     /// Judges two writes to the lists `a` and `b`, of which the second has no result.
-    fn judged(first: Answer, is_excused: bool, lists: [&[usize]; 2]) -> Result<u64, String> {
+    fn judged(first: Answer, is_excused: bool, lists: [&[usize]; 2]) -> Result<Harms, String> {
+        judged_after(false, first, is_excused, lists)
+    }
+
+    fn judged_after(
+        may_revive: bool,
+        first: Answer,
+        is_excused: bool,
+        lists: [&[usize]; 2],
+    ) -> Result<Harms, String> {
         let keys = vec![Bytes::from("a"), Bytes::from("b")];
         let call = |began, answer, is_excused| Call {
             keys: keys.clone(),
@@ -137,6 +164,7 @@ mod tests {
             began,
             answer: Some((began + 1, answer)),
             is_excused,
+            may_revive,
         };
         let calls = [call(0, first, is_excused), call(5, Err(Unknown::Deadline.into()), false)];
         judge(&calls, &keys.into_iter().zip(lists.map(Vec::from)).collect())
@@ -145,13 +173,16 @@ mod tests {
     #[test]
     fn only_an_excused_write_may_be_lost_and_none_may_be_invented() {
         let (done, unknown) = (|| Ok(Response::default()), || Err(Unknown::Deadline.into()));
-        assert_eq!(judged(done(), false, [&[0, 1], &[0, 1]]), Ok(0));
-        assert_eq!(judged(done(), true, [&[0], &[]]), Ok(1));
+        assert_eq!(judged(done(), false, [&[0, 1], &[0, 1]]), Ok(Harms::default()));
+        assert_eq!(judged(done(), true, [&[0], &[]]), Ok(Harms { given_up: 1, revived: 0 }));
+        let revived = |lists| judged_after(true, Err(Refusal::Busy.into()), true, lists);
+        assert_eq!(revived([&[0], &[0]]), Ok(Harms { given_up: 0, revived: 1 }));
 
         for (result, expected) in [
             (judged(done(), false, [&[], &[]]), "is lost"),
             (judged(unknown(), false, [&[0], &[]]), "is lost"),
             (judged(done(), true, [&[0, 0], &[0]]), "twice"),
+            (revived([&[0, 0], &[0]]), "twice"),
             (judged(Err(Refusal::Busy.into()), true, [&[0], &[0]]), "refusal"),
             (judged(done(), false, [&[1, 0], &[1, 0]]), "not serializable"),
             (judged(unknown(), false, [&[0, 1], &[1, 0]]), "not serializable"),

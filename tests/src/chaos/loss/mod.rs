@@ -143,6 +143,8 @@ pub(super) fn run(run: &mut ChaosRun) -> Result<(), String> {
     }
     let kept = loss.sim().world().oracles().tail_entries;
     loss.count("entry of a tail kept", kept);
+    let kept = loss.sim().world().oracles().forced_tail_entries();
+    loss.count("entry of a minority's tail kept", kept);
     loss.recover_offline()?;
     loss.judge(&findings)
 }
@@ -351,7 +353,8 @@ impl LossRun<'_> {
             let count = self.rng.usize(1..=3);
             let keys = self.rng.choose_multiple(self.keys.iter().cloned(), count);
             let (began, is_write) = (self.run.cluster.now(), self.rng.u8(..4) > 0);
-            let call = Call { keys, is_write, began, answer: None, is_excused: false };
+            let (is_excused, may_revive) = (false, false);
+            let call = Call { keys, is_write, began, answer: None, is_excused, may_revive };
 
             let (store, number) = (self.survivors()[0], self.calls.len());
             let (callback, answer) = KvCallback::pair();
@@ -406,7 +409,8 @@ impl LossRun<'_> {
     }
 
     /// Notes what a region may have lost, and what it must keep.
-    fn on_repair(&mut self, Repaired { region: id, lost_among }: Repaired) -> Result<(), String> {
+    fn on_repair(&mut self, repaired: Repaired) -> Result<(), String> {
+        let Repaired { region: id, lost_among, has_missed_election } = repaired;
         // After a further loss, the entry may stem from the first repair.
         if let Some(voters) = lost_among.filter(|_| self.run.lost.len() == self.victims.len()) {
             let is_lost = |it: &&Option<StoreId>| it.is_none_or(|it| self.run.lost.contains(&it));
@@ -448,8 +452,9 @@ impl LossRun<'_> {
         ranges.extend(survivors.iter().flat_map(|store| being_merged(sim, *store, id)));
         let is_at_risk = |key: &Bytes| ranges.iter().any(|range| range.contains(key));
 
-        for call in &mut self.calls {
-            call.is_excused |= call.keys.iter().any(is_at_risk);
+        for call in self.calls.iter_mut().filter(|it| it.keys.iter().any(is_at_risk)) {
+            call.is_excused = true;
+            call.may_revive |= has_missed_election;
         }
 
         // After a power failure, a store may no longer know that its last entries are committed.
@@ -552,12 +557,13 @@ impl LossRun<'_> {
                 return Err(format!("a list has lost what a survivor had: {key:?} on {store:?}"));
             }
         }
-        let given_up = history::judge(&self.calls, &lists)?;
+        let harms = history::judge(&self.calls, &lists)?;
         self.count(
             "request in the history",
             self.calls.iter().filter(|it| !it.is_excused).count() as u64,
         );
-        self.count("acknowledged write given up", given_up);
+        self.count("acknowledged write given up", harms.given_up);
+        self.count("refused write revived", harms.revived);
         if is_whole && findings.progress == Progress::Done { self.go_on() } else { Ok(()) }
     }
 

@@ -4,7 +4,7 @@
 //! - The intact directories of all stores need no `--accept-loss`, and their order changes nothing.
 //! - Every key that lacks an acknowledged write is in a warning, unless a repair has given that up.
 //! - No warning excuses a loss in a range whose quorum is in the set.
-//! - A refused write only appears with a warning of its own.
+//! - A refused write only appears with a warning of its own, unless a repair has revived it.
 //! - A backup without warnings has only whole transactions, but for those that a repair has halved.
 //!
 //! Nothing can tell that a directory is outdated without a witness. So an old copy, or the directory
@@ -228,7 +228,7 @@ impl LossRun<'_> {
                 // One region's log decides about all keys of a transaction.
                 let is_warned =
                     |warning| call.keys.iter().any(|key| warns_of_refused(warning, key));
-                if is_saved && call.is_refused() && !warnings.iter().any(is_warned) {
+                if is_saved && call.is_ruled_out() && !warnings.iter().any(is_warned) {
                     let what = format!("{number} in {key:?}, despite {warnings:?}");
                     return Err(format!("recover saves a refused write in silence: {what}"));
                 }

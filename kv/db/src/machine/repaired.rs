@@ -1,4 +1,4 @@
-//! Applies the first entry after a repair.
+//! Says which entries a repair keeps, and applies the first one after it.
 //!
 //! The lost entries have handed out numbers that other regions and clients still hold. If one were
 //! used again, a late `Finish` could execute the lock of another transaction. So every counter skips
@@ -10,17 +10,39 @@
 //! | is the home, and lacks the `Commit` | open shares abort, finished ones stay |
 //! | lacks its lock, or a `Finish` that the home has forgotten | its share is lost |
 
-use raftstore::{RegionId, Unknown};
+use raftstore::{RegionId, StoreChange, Unknown};
 
 use super::apply::{Action, Applying, KvRegion};
 use super::shared::Shared;
-use crate::command::step::{Repaired, Step};
+use crate::command::admin::Admin;
+use crate::command::step::{Repaired, Scope, Step};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::rows::{session_ids, watches};
 
 /// More entries than a survivor can have missed.
 const ENTRIES_SKIPPED: u64 = 1 << 40;
+
+/// Returns whether a command changes members, regions or the directory, or decides a transaction across regions.
+pub(super) fn is_decisive(body: &[u8]) -> bool {
+    let Ok(Some(step)) = Step::decode(body) else {
+        let mut changes_stores = false;
+        let found = Admin::check(body, |change| changes_stores |= *change != StoreChange::List);
+        return found.is_err() || changes_stores;
+    };
+    match step {
+        Step::Lock(lock) => lock.scope == Scope::Merge,
+        // These only prepare a decision, or carry out one that was committed.
+        Step::Try { .. } | Step::Finish { .. } | Step::Forget(_) => false,
+        Step::Commit(_)
+        | Step::Resolve { .. }
+        | Step::ResolveGeneration { .. }
+        | Step::Split { .. }
+        | Step::SetPeers { .. }
+        | Step::Directory(_)
+        | Step::Repaired(_) => true,
+    }
+}
 
 /// Tells all waiting clients that their outcome is unknown, if this is the entry of a repair. Their
 /// proposals look stale, but the lost stores may have committed them, with effects in other regions.

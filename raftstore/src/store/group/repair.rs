@@ -6,6 +6,7 @@ use super::Group;
 use crate::machine::Machine;
 use crate::region::{MemberStep, OF_REPAIR, StoreId};
 use crate::store::repair::Force;
+use crate::store::tail::Tail;
 
 impl<M: Machine> Group<M> {
     /// Raises the commit index with the hint in a made-up pre-vote, which changes nothing else.
@@ -18,16 +19,17 @@ impl<M: Machine> Group<M> {
         let _ = self.raw.step(Message { from, to: self.raw.id(), term: self.raw.term(), body });
     }
 
-    pub(crate) fn force(&mut self, own: StoreId, force: &Force) {
-        let (id, commit) = (self.region.id, self.raw.commit());
-        let message = force.message(&self.region, &self.raw).filter(|_| self.applied == commit);
-        let Some(message) = message else { return };
+    pub(crate) fn force(&mut self, force: &Force, tail: &Tail) {
+        let (own, id, commit) = (tail.store, self.region.id, self.raw.commit());
+        let kept = commit + tail.plain;
+        let message = force.message(&self.region, &self.raw, kept);
+        let Some(message) = message.filter(|_| self.applied == commit) else { return };
 
         self.wake();
         let stepped = self.check(own, &message);
         match stepped.and_then(|()| self.raw.step(message).map_err(|why| why.to_string())) {
             Ok(()) => log::warn!(
-                "region {id}: repaired on store {own}. Any entries after {commit} are lost"
+                "region {id}: repaired on store {own}. Any entries after {kept} are lost"
             ),
             Err(why) => log::error!("region {id}: cannot be repaired on store {own}: {why}"),
         }

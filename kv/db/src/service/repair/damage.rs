@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft::LogId;
-use raftstore::store::repair::{Force, Report, choose, has_majority, is_lost};
-use raftstore::store::tail::{Tail, newest_log, next_commit};
+use raftstore::store::repair::{Force, Report, has_majority, is_lost};
+use raftstore::store::tail::{Tail, newest_log, next_commit, successor};
 use raftstore::{Peer, Region, RegionId, StoreId};
 
 use super::messages::Replica;
@@ -82,14 +82,15 @@ impl<'a> Damage<'a> {
     }
 
     pub(super) fn latest(&self, id: RegionId) -> Option<&Report> {
-        choose(self.reports.get(&id)?)
+        successor(self.reports.get(&id)?, self.tails(id))
     }
 
     /// Returns all regions but those that are only reserved, each with its fate if it is affected.
     pub(super) fn fates(&self) -> Vec<(Region, Option<Fate>)> {
         // The most advanced copy of each region comes last, and replaces the others.
         let mut named = Vec::from_iter(self.copies.iter().filter(|it| it.is_named(self.directory)));
-        named.sort_by_key(|it| (it.report.commit, it.is_open, it.report.applied, it.report.store));
+        let is_latest = |it: &Report| self.latest(it.region.id) == Some(it);
+        named.sort_by_key(|it| (it.report.commit, is_latest(&it.report), it.report.store));
         let chosen = BTreeMap::from_iter(named.into_iter().map(|it| (it.report.region.id, it)));
 
         let running = chosen.keys().copied().filter(|id| self.will_run(chosen[id])).collect();
@@ -177,7 +178,26 @@ impl<'a> Damage<'a> {
 
     /// Returns the entry that the survivors of a lost region should commit next.
     fn next_commit(&self, id: RegionId) -> Option<LogId> {
-        next_commit(self.reports.get(&id)?, self.tails(id)).filter(|_| self.is_lost(id))
+        let next = next_commit(self.reports.get(&id)?, self.tails(id));
+        next.filter(|_| self.is_lost(id) && !self.holds_last_copy(id))
+    }
+
+    /// Returns whether a lagging replica has the newest copy of keys that its region has since split off.
+    /// A tail can give the region a majority, whose leader would replace that replica with a snapshot.
+    fn holds_last_copy(&self, id: RegionId) -> bool {
+        let Some(latest) = self.latest(id) else { return false };
+        let regions = || self.copies.iter().map(|it| &it.report.region);
+        let is_newest_for = |own: &Region, key: &[u8]| {
+            own.contains(key)
+                && !regions().any(|it| it.epoch.version > own.epoch.version && it.contains(key))
+        };
+
+        // Any gap between the newer copies begins at the end of one, or with the replica's own range.
+        let filled = self.reports[&id].iter().filter(|it| it.commit > 0).map(|it| &it.region);
+        filled.filter(|it| it.epoch.version < latest.region.epoch.version).any(|own| {
+            let ends = regions().map(|it| &it.end_key);
+            ends.chain([&own.start_key]).any(|key| is_newest_for(own, key))
+        })
     }
 
     /// Returns that entry for each region that has one.
@@ -204,7 +224,8 @@ impl<'a> Damage<'a> {
             Some(newest) => newest.last.index - newest.safe_end().index,
             None => {
                 let end = tails.iter().map(|tail| tail.last.index).max().unwrap_or(0);
-                end.saturating_sub(self.latest(id).map_or(0, |it| it.commit))
+                let plain = |peer| tails.iter().find(|it| it.peer == peer).map_or(0, |it| it.plain);
+                end.saturating_sub(self.latest(id).map_or(0, |it| it.commit + plain(it.peer)))
             }
         };
 

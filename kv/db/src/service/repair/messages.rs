@@ -2,7 +2,7 @@
 //!
 //! Both are their fields in order, and each list but the last starts with its length. A question follows [`Body::Repair`].
 //!
-//! The reports of unopened replicas come in results of another kind.
+//! The reports of unopened replicas come in results of another kind, and so does [`Tail::plain`] for each open one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -133,6 +133,7 @@ impl Inventory {
 
         let value = |part| OpResult::Value(Some(Bytes::copy_from_slice(part)));
         let mut results = Vec::from_iter(out.chunks(VALUE_BYTES_MAX).map(value));
+        results.extend(open.iter().filter_map(|it| Some(OpResult::Count(it.tail?.plain))));
         for replica in unopened {
             let mut report = Vec::new();
             replica.report.put(&mut report);
@@ -142,13 +143,14 @@ impl Inventory {
     }
 
     pub(super) fn of(response: Response) -> Result<Inventory, CodecError> {
-        let (mut bytes, mut unopened) = (Vec::new(), Vec::new());
+        let (mut bytes, mut unopened, mut plain) = (Vec::new(), Vec::new(), Vec::new());
         for result in response.results {
             match result {
                 OpResult::Value(Some(part)) => bytes.extend_from_slice(&part),
                 OpResult::Deleted { old: Some(report), .. } => {
                     unopened.push(Replica::unopened(Report::read(&mut Reader::new(&report))?));
                 }
+                OpResult::Count(entries) => plain.push(entries),
                 _ => {}
             }
         }
@@ -175,8 +177,10 @@ impl Inventory {
             ..Inventory::default()
         };
 
+        let mut plain = plain.into_iter();
         for replica in &mut inventory.replicas {
-            replica.tail = Some(Tail::read(from, &replica.report)?);
+            let tail = replica.tail.insert(Tail::read(from, &replica.report)?);
+            tail.plain = plain.next().unwrap_or(0);
             replica.last_child = Some(RegionId(from.number(WHAT)?)).filter(|id| id.0 != 0);
         }
         inventory.replicas.extend(unopened);

@@ -150,3 +150,28 @@ fn a_reserved_region_only_stands_still_once_its_parent_has_split() {
     }
     assert_eq!(watch.regions[&child].1, Duration::from_secs(2));
 }
+
+/// Store 1 has missed a split, and store 2 has a tail. Only the lost stores may have the right half.
+#[test]
+fn no_tail_is_committed_while_a_lagging_replica_has_the_last_copy_of_a_key() {
+    let (mut book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
+    let before = book.row(book.owner(b"k")).region;
+    let child = book.reserve(b"m", false);
+    book.deliver(child);
+    let [left, right] = [before.id, child].map(|id| book.row(id).region);
+
+    for (has_right, fate) in [(false, Fate::Outdated), (true, Fate::Continues(StoreId(2)))] {
+        let mut replicas = vec![replica(&before, 1), replica(&left, 2)];
+        replicas[0].report.commit -= 1;
+        for own in &mut replicas {
+            own.tail.insert(tail(&own.report, None)).last = LogId::new(1, own.report.commit + 1);
+        }
+        replicas.push(replica(&book.first, 1));
+        replicas.extend(has_right.then(|| replica(&right, 2)));
+
+        let damage = Damage::new(&book.directory, &lost, replicas.into_iter());
+        assert_eq!(damage.commits().any(|(id, _)| id == left.id), has_right);
+        let own = damage.fates().into_iter().find(|it| it.0.id == left.id);
+        assert_eq!(own.and_then(|it| it.1), Some(fate));
+    }
+}

@@ -317,6 +317,7 @@ impl Connection {
             watches: &mut self.session.watches,
             names: &mut self.session.names,
             cause,
+            is_closing: self.session.closing,
         };
         self.batch.finish(answer, &mut to).then(|| self.batch.request())
     }

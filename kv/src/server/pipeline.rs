@@ -184,8 +184,6 @@ impl Pipeline {
         }
         self.has_writes |= is_write;
         let ops = self.ops.len() - before;
-        // `WATCH` goes through the log, but can be repeated like a read.
-        let is_write = is_write && !matches!(shape, Reply::Watch { .. });
         self.steps.push(ReplyStep::Answer { shape, ops, is_write });
     }
 
@@ -437,6 +435,7 @@ impl Pipeline {
         while let Some(step) = steps.next() {
             match step {
                 ReplyStep::Ready(answer) => to.output.raw(answer),
+                ReplyStep::Answer { shape: Reply::Watch { .. }, .. } => to.fail_watch(error),
                 ReplyStep::Answer { is_write, .. } => to.error(error, *is_write),
                 ReplyStep::Encoded => {
                     let answer = crate::answer::encode(&Err(error.clone()));

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kv_db::command::pattern;
+use kv_db::command::remedy::Remedy;
 use kv_db::redis::compiles;
 use kv_db::redis::reply::{self, MISMATCH, Shape, error_text};
 use kv_db::redis::resp::{Output, Version};
@@ -30,6 +31,8 @@ pub(crate) struct ReplyContext<'a> {
     pub(crate) names: &'a mut Names,
     /// A sentence about why the request has failed.
     pub(crate) cause: Option<&'a str>,
+    /// The connection closes after these replies.
+    pub(crate) is_closing: bool,
 }
 
 /// What a client has said about itself. This is all that a transaction can change in a connection.
@@ -46,9 +49,11 @@ pub(crate) struct Names {
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     pub(crate) keys: Vec<Watched>,
-    /// The `WATCH` commands that haven't answered `OK`. Clients ignore that reply, since Redis's never
-    /// fails, so the transaction must not run unguarded.
+    /// The `WATCH` commands that haven't answered `OK`. Programs may ignore that reply, so `EXEC`
+    /// fails instead of running unguarded.
     pub(crate) unconfirmed: u64,
+    /// A `WATCH` has answered `OK` without watching its keys, so `EXEC` reports a conflict.
+    pub(crate) has_missed_keys: bool,
 }
 
 /// A watched key as it was at the time of the `WATCH`.
@@ -73,6 +78,25 @@ impl ReplyContext<'_> {
     pub(crate) fn error(&mut self, error: &Error, is_write: bool) {
         let text = self.error_text(error, is_write);
         self.output.writer(self.version).error(&text);
+    }
+
+    /// Answers a `WATCH` whose request has failed.
+    ///
+    /// Clients only send `UNWATCH` after an `OK`, so an error would also fail the transaction of the
+    /// connection's next user. An outage therefore counts as a conflict, unless the connection is
+    /// about to close: a client that reconnects would run its transaction unguarded.
+    pub(crate) fn fail_watch(&mut self, error: &Error) {
+        let is_outage = match Remedy::of(error) {
+            Remedy::Leader(_) | Remedy::Reroute | Remedy::Wait | Remedy::Unknown => true,
+            Remedy::BackOff | Remedy::Room | Remedy::Hopeless => false,
+        };
+        if !is_outage || self.is_closing {
+            return self.error(error, /* is_write */ false);
+        }
+
+        self.watches.unconfirmed -= 1;
+        self.watches.has_missed_keys = true;
+        self.output.raw(b"+OK\r\n");
     }
 
     pub(crate) fn error_text(&self, error: &Error, is_write: bool) -> String {

@@ -37,6 +37,11 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
         return Err(Failure::new("EXECABORT Transaction discarded because of previous errors."));
     }
     if watches.unconfirmed > 0 {
+        return Err(Failure::new(
+            "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
+        ));
+    }
+    if watches.has_missed_keys {
         #[allow(
             clippy::redundant_closure_for_method_calls,
             reason = "the method fits one lifetime only"

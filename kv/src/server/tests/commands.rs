@@ -11,6 +11,9 @@ use crate::command::{Op, OpResult, Request, Response, Session};
 use crate::limits;
 use crate::server::tests::memory::{Client, Running};
 
+const WATCH_FAILED: &str =
+    "-EXECABORT~Transaction~discarded~because~an~earlier~WATCH~on~this~connection~has~failed.";
+
 const NO_PASSWORDS: &str = "-ERR~AUTH~<password>~called~without~any~password~configured~for~the~\
     default~user.~Are~you~sure~your~configuration~is~correct?";
 
@@ -262,7 +265,7 @@ fn transactions() {
         ("EXEC", "-EXECABORT~Transaction~discarded~because~of~previous~errors."),
         ("MULTI", "+OK"),
         ("WATCH k", "-ERR~WATCH~inside~MULTI~is~not~allowed"),
-        ("EXEC", "*-1"),
+        ("EXEC", WATCH_FAILED),
         ("MULTI", "+OK"),
         ("SET k 9", "+QUEUED"),
         ("DISCARD", "+OK"),
@@ -345,9 +348,11 @@ fn watching_a_key_again_adds_nothing_and_forgets_nothing() {
     let keys: String = (0..crate::limits::WATCHED_MAX).map(|key| format!(" {key} {key}")).collect();
     check(&[
         (&format!("WATCH{keys}\r\nWATCH 0"), "+OK +OK"),
-        ("WATCH 0 more", "-ERR~more~than~1024~keys~are~watched"),
         ("SET 0 1\r\nWATCH 0", "+OK +OK"),
         ("MULTI\r\nEXEC", "+OK *-1"),
+        (&format!("WATCH{keys}"), "+OK"),
+        ("WATCH 0 more", "-ERR~more~than~1024~keys~are~watched"),
+        ("MULTI\r\nEXEC", &format!("+OK {WATCH_FAILED}")),
     ]);
 }
 
@@ -419,7 +424,7 @@ fn a_client_of_another_database_leaves_database_0_alone() {
             ("WATCH k", OTHER_DATABASE),
             ("MULTI", "+OK"),
             ("SELECT 0", "+QUEUED"),
-            ("EXEC", "*-1"),
+            ("EXEC", WATCH_FAILED),
             ("GET k", OTHER_DATABASE),
             way_back,
             ("GET k", "$1 v"),
@@ -456,24 +461,37 @@ fn a_transaction_does_not_run_after_any_failed_watch() {
     let mut client = server.client();
     let large = vec![b'k'; limits::VALUE_BYTES_MAX + 1];
     let many = |count| [vec![&b"WATCH"[..]], vec![b"k"; count]].concat();
-    let failures: [(&[&[u8]], _); 5] = [
+    let refusals: [(&[&[u8]], _); 6] = [
         (&[b"WATCH", b"k"], Some(Refusal::Busy.into())),
+        (&[b"WATCH", b"k"], Some(Refusal::DiskFull(StoreId(1)).into())),
         (&[b"WATCH"], None),
         (&[b"WATCH", &large[..=limits::KEY_BYTES_MAX]], None),
         (&[b"WATCH", &large], None),
         (&many(limits::ARGS_MAX), None),
     ];
+    let outages: [Error; 7] = [
+        Refusal::Timeout.into(),
+        Refusal::NotLeader { leader: None }.into(),
+        Refusal::Lagging.into(),
+        Unknown::Deadline.into(),
+        Unknown::LeaderLost.into(),
+        Error::StaleCommand,
+        Error::Locked,
+    ];
+    let valid: &[&[u8]] = &[b"WATCH", b"k"];
+    let refusals = refusals.map(|(watch, failure)| (watch, failure, "-", WATCH_FAILED));
+    let outages = outages.map(|failure| (valid, Some(failure), "+OK", "*-1"));
     let exec = |client: &mut Client, reply| {
         client.ask("MULTI", "+OK");
         client.ask("SET k v", "+QUEUED");
         client.ask("EXEC", reply);
     };
 
-    for (watch, failure) in failures {
+    for (watch, failure, reply, outcome) in refusals.into_iter().chain(outages) {
         for forgets in [&[][..], &["UNWATCH"], &["RESET"], &["MULTI", "DISCARD"]] {
             server.memory.fail(failure.clone());
             client.command(watch);
-            assert!(client.line().starts_with('-'));
+            assert!(client.line().starts_with(reply), "{failure:?}");
             server.memory.fail(None);
             client.ask("WATCH other other", "+OK");
             client.ask("WATCH other", "+OK");
@@ -483,11 +501,25 @@ fn a_transaction_does_not_run_after_any_failed_watch() {
                 assert!(client.line().starts_with('+'));
             }
             if forgets.is_empty() {
-                exec(&mut client, "*-1");
+                exec(&mut client, outcome);
             }
             exec(&mut client, "*1 +OK");
         }
     }
+}
+
+/// After an `OK`, the client would reconnect and run its transaction unguarded.
+#[test]
+fn a_watch_reports_an_outage_that_closes_its_connection() {
+    let server = Running::start();
+    let [mut sentinel, mut client] = [(); 2].map(|()| server.client());
+    sentinel.send("SENTINEL GET-MASTER-ADDR-BY-NAME raftkv\r\n");
+    assert_eq!(sentinel.line(), "*2");
+
+    server.memory.fail(Some(Refusal::Timeout.into()));
+    client.send("WATCH k\r\n");
+    assert!(client.line().starts_with("-TRYAGAIN "));
+    client.expect_end();
 }
 
 #[test]

@@ -149,9 +149,21 @@ impl AdminConnection {
         connection.set_timeout(timeout)?;
 
         if let Some(password) = &credentials.password {
+            if !has_tls {
+                connection.expect_plain_text()?;
+            }
             connection.ask(&[b"AUTH".as_slice(), password])?;
         }
         Ok(connection)
+    }
+
+    /// Waits until the store has answered in plain text. If it has TLS, the password must not cross
+    /// the network unencrypted. Any refusal but `NOAUTH` means that the password wouldn't help.
+    fn expect_plain_text(&mut self) -> Result<(), AskError> {
+        match self.ask(&["PING"]) {
+            Err(error) if !error.starts_with(&["NOAUTH "]) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     fn handshake(&self) -> Result<(), AskError> {

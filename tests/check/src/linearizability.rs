@@ -15,6 +15,8 @@
 //! The algorithm is from Wing and Gong (1993), with improvements by Lowe (2017). It can take
 //! exponential time, so there's a limit on the number of steps. Unlike a timeout, this doesn't
 //! depend on the speed of the machine. With little concurrency, time and memory are linear.
+//! Writes with an unknown result stay concurrent until the end. If later writes overwrite them, each
+//! dead end of the search costs up to the square of their number.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -244,8 +246,10 @@ impl Set {
         self.0[at / 64] & (1 << (at % 64)) != 0
     }
 
-    fn flip(&mut self, at: usize) {
-        self.0[at / 64] ^= 1 << (at % 64);
+    fn with(&self, at: usize) -> Set {
+        let mut set = self.clone();
+        set.0[at / 64] |= 1 << (at % 64);
+        set
     }
 
     fn is_within(&self, other: &Set) -> bool {
@@ -300,8 +304,23 @@ struct SearchPoint<M: Model> {
     unknown_until: Option<u64>,
 }
 
-/// Combinations that are known not to work.
-type Failed<S> = HashMap<(Prefix, S), Vec<Rc<Set>>>;
+/// The points that the search has visited, or has listed for a visit. For each combination of answered
+/// operations and a state, this keeps the smallest sets of unknown operations.
+struct Reached<S>(HashMap<(Prefix, S), Vec<Rc<Set>>>);
+
+impl<S: Clone + Eq + Hash> Reached<S> {
+    /// Adds a point. Returns false if it needs no visit, since an equal one has used the same unknown
+    /// operations, or only some of them. Whatever can follow this point can also follow that one.
+    fn insert(&mut self, answered: &Prefix, unknown: &Rc<Set>, state: &S) -> bool {
+        let sets = self.0.entry((answered.clone(), state.clone())).or_default();
+        if sets.iter().any(|before| before.is_within(unknown)) {
+            return false;
+        }
+        sets.retain(|before| !unknown.is_within(before));
+        sets.push(Rc::clone(unknown));
+        true
+    }
+}
 
 /// The longest order that has led nowhere.
 struct Deepest<S> {
@@ -320,7 +339,7 @@ struct Search<'a, M: Model> {
     /// For each unknown operation, the latest equal one before it.
     twins: Vec<Option<usize>>,
     path: Vec<SearchPoint<M>>,
-    failed: Failed<M::State>,
+    reached: Reached<M::State>,
     deepest: Deepest<M::State>,
     steps: u64,
     steps_max: u64,
@@ -347,7 +366,7 @@ impl<'a, M: Model> Search<'a, M> {
             steps_of,
             twins: Vec::new(),
             path: Vec::new(),
-            failed: HashMap::new(),
+            reached: Reached(HashMap::new()),
             deepest: Deepest { order, shared: 0, answered: Prefix::default(), state },
             steps: 0,
             steps_max,
@@ -368,15 +387,12 @@ impl<'a, M: Model> Search<'a, M> {
             }
 
             if let Some((next, state)) = point.choices.pop() {
-                let mut unknown = Rc::clone(&point.unknown);
-                let answered = match next.checked_sub(self.answered) {
-                    None => point.answered.with(next),
-                    Some(at) => {
-                        Rc::make_mut(&mut unknown).flip(at);
-                        point.answered.clone()
-                    }
+                let (answered, unknown) = match next.checked_sub(self.answered) {
+                    None => (point.answered.with(next), Rc::clone(&point.unknown)),
+                    Some(at) => (point.answered.clone(), Rc::new(point.unknown.with(at))),
                 };
-                if !self.is_hopeless(&answered, &unknown, &state) {
+                // An unknown choice was inserted when it was listed.
+                if next >= self.answered || self.reached.insert(&answered, &unknown, &state) {
                     self.enter(Some(next), answered, unknown, state);
                 }
             } else if let Some(until) = point.unknown_until.take() {
@@ -385,18 +401,6 @@ impl<'a, M: Model> Search<'a, M> {
                 self.leave();
             }
         }
-    }
-
-    /// Whether the search has been here before without finding a solution, after the same
-    /// operations, or even more unknown ones.
-    fn is_hopeless(&mut self, answered: &Prefix, unknown: &Rc<Set>, state: &M::State) -> bool {
-        let tried = self.failed.entry((answered.clone(), state.clone())).or_default();
-        if tried.iter().any(|before| before.is_within(unknown)) {
-            return true;
-        }
-        tried.retain(|before| !unknown.is_within(before));
-        tried.push(Rc::clone(unknown));
-        false
     }
 
     /// Extends the path, and finds the answered operations that can come next.
@@ -447,6 +451,8 @@ impl<'a, M: Model> Search<'a, M> {
         (candidates, first_answer)
     }
 
+    /// Lists the unknown operations that can come next, and marks all their points as reached at once.
+    /// Otherwise, the search would first get to each point by way of every set of the other operations.
     fn add_unknown_choices(&mut self, until: u64) {
         let Some(point) = self.path.last_mut() else { return };
         let unknown = &self.steps_of[self.answered..];
@@ -464,7 +470,9 @@ impl<'a, M: Model> Search<'a, M> {
             let mut next = point.state.clone();
             self.steps += 1;
             self.model.apply(&mut next, &step.call.op);
-            if next != point.state {
+            if next != point.state
+                && self.reached.insert(&point.answered, &Rc::new(point.unknown.with(at)), &next)
+            {
                 point.choices.push((self.answered + at, next));
             }
         }

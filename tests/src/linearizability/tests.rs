@@ -73,8 +73,10 @@ fn any_order(
     order: &mut Vec<usize>,
 ) -> bool {
     let answered = |at: usize| matches!(calls[at].outcome, CallOutcome::Answered { .. });
-    let is_whole = candidates.iter().all(|at| order.contains(at) || !answered(*at));
-    if is_whole && is_legal(calls, order) {
+    if !is_legal(calls, candidates, order) {
+        return false;
+    }
+    if candidates.iter().all(|at| order.contains(at) || !answered(*at)) {
         return true;
     }
     for &at in candidates {
@@ -89,13 +91,19 @@ fn any_order(
     false
 }
 
-fn is_legal(calls: &[RecordedCall<Request, Response>], order: &[usize]) -> bool {
+/// Returns whether an order may begin like this.
+fn is_legal(
+    calls: &[RecordedCall<Request, Response>],
+    candidates: &[usize],
+    order: &[usize],
+) -> bool {
     let returned = |at: usize| match calls[at].outcome {
         CallOutcome::Answered { at, .. } => at,
         _ => u64::MAX,
     };
     let in_time = order.iter().enumerate().all(|(n, &earlier)| {
-        order[n..].iter().all(|&later| calls[earlier].invoked <= returned(later))
+        let mut later = candidates.iter().filter(|at| !order[..n].contains(at));
+        later.all(|&later| calls[earlier].invoked <= returned(later))
     });
     let mut state = StoreModel.begin();
     in_time
@@ -185,6 +193,58 @@ fn agrees_with_trying_every_order_for_shuffled_calls_and_a_coarse_clock() {
         }
         assert_eq!(is_fine(&history), brute_force(&history), "{history:#?}");
     }
+}
+
+/// Creates a history of one key, in which up to four writes time out. Each takes effect at some later
+/// time, or never. Some take effect twice, and some answers are stale.
+fn history_with_timeouts(rng: &mut fastrand::Rng) -> RequestHistory {
+    let number = |rng: &mut fastrand::Rng| rng.u8(1..5).to_string();
+    let write = |rng: &mut fastrand::Rng| match rng.u8(..6) {
+        0 => Op::add("k", 1),
+        1 | 2 => Op::compare_and_set("k", Some(number(rng).into()), Some(number(rng).into())),
+        _ => Op::put("k", number(rng)),
+    };
+
+    let (mut history, mut states) = (RequestHistory::new(), vec![StoreModel.begin()]);
+    let (mut lost, mut waiting) = (Vec::<Request>::new(), Vec::new());
+    for _ in 0..rng.usize(6..=10) {
+        if lost.len() < 4 && rng.bool() {
+            lost.push(write(rng).into());
+            history.invoke(0, lost[lost.len() - 1].clone());
+            continue;
+        }
+
+        let age = if rng.u8(..6) == 0 { rng.usize(..states.len()) } else { 0 };
+        let mut state = states[states.len() - 1 - age].clone();
+        for late in rng.choose_multiple(&lost, 2).into_iter().filter(|_| rng.bool()) {
+            StoreModel.apply(&mut state, late);
+        }
+        let request: Request = if rng.u8(..3) == 0 { write(rng) } else { Op::get("k") }.into();
+        let answer = StoreModel.apply(&mut state, &request);
+        states.push(state);
+        waiting.push((history.invoke(1, request), answer));
+        if rng.u8(..4) > 0 {
+            waiting.drain(..).for_each(|(call, answer)| history.answer(call, answer));
+        }
+    }
+    waiting.into_iter().for_each(|(call, answer)| history.answer(call, answer));
+    history
+}
+
+#[test]
+fn agrees_with_trying_every_order_if_many_writes_time_out() {
+    let mut rng = fastrand::Rng::with_seed(7);
+    let mut fine = 0;
+    for _ in 0..1000 {
+        let history = history_with_timeouts(&mut rng);
+        let expected = brute_force(&history);
+        assert_eq!(is_fine(&history), expected, "{history:#?}");
+        // The store's check has shortcuts, which would hide errors of the search.
+        let searched = super::check(&StoreModel, &history, STEPS).into_result();
+        assert_eq!(searched.is_ok(), expected, "{history:#?}");
+        fine += usize::from(expected);
+    }
+    assert!((400..900).contains(&fine), "{fine} of 1000 are linearizable");
 }
 
 // ---- Planted violations ----

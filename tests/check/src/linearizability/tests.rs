@@ -69,6 +69,37 @@ fn a_call_that_is_invoked_follows_all_that_were_pushed() {
     assert!(matches!(check(&Register, &history, 1000), Judgement::Violation(_)));
 }
 
+/// Trying each set of the lost writes would take 2^40 steps.
+#[test]
+fn writes_that_timed_out_do_not_hide_the_verdict() {
+    let mut history = History::new();
+    for n in 1..=200 {
+        for op in [Some(n), None] {
+            let call = history.invoke(0, op);
+            history.answer(call, n);
+        }
+        if n % 5 == 0 {
+            history.invoke(1, Some(1000 + n));
+        }
+    }
+
+    // Each lost write can still take effect, but only once.
+    for (values, is_valid) in
+        [(&[199][..], false), (&[1200, 1005, 1100], true), (&[1005, 1100, 1005], false)]
+    {
+        let mut history = history.clone();
+        for &value in values {
+            let read = history.invoke(0, None);
+            history.answer(read, value);
+        }
+        match check(&Register, &history, 1_000_000) {
+            Judgement::Linearizable { .. } => assert!(is_valid, "{values:?}"),
+            Judgement::Violation(_) => assert!(!is_valid, "{values:?}"),
+            undecided @ Judgement::Undecided { .. } => panic!("{values:?}: {undecided:?}"),
+        }
+    }
+}
+
 #[test]
 fn a_long_history_with_little_concurrency_takes_linear_steps_and_memory() {
     const CALLS: u32 = 20_000;
@@ -82,7 +113,7 @@ fn a_long_history_with_little_concurrency_takes_linear_steps_and_memory() {
 
     let mut search = Search::new(&Register, &history, 3 * u64::from(CALLS));
     assert_eq!(search.run(), Some(true));
-    let kept = search.failed.keys().map(|(prefix, _)| 1 + prefix.gaps.len());
+    let kept = search.reached.0.keys().map(|(prefix, _)| 1 + prefix.gaps.len());
     assert!(kept.sum::<usize>() <= 3 * CALLS as usize);
     assert!(search.path.iter().all(|point| Rc::ptr_eq(&point.unknown, &search.path[0].unknown)));
 }

@@ -68,6 +68,14 @@ impl KeyCall {
             _ => None,
         }
     }
+
+    /// Returns the value that this call has seen or expected.
+    fn value_compared(&self) -> Option<&str> {
+        match &self.op {
+            KeyOp::Cas { from, .. } => Some(from),
+            KeyOp::Get | KeyOp::Put(_) => self.value_seen(),
+        }
+    }
 }
 
 pub(super) struct Journal {
@@ -155,8 +163,7 @@ impl Journal {
         let mut verdict = Ok(());
         let mut culprits = Vec::new();
         for calls in keys.values() {
-            let calls = relevant(calls);
-            let (history, judge) = (history(&calls), |it: &_| check(&Register, it, steps_max));
+            let (history, judge) = (history(calls), |it: &_| check(&Register, it, steps_max));
             if let Err(why) = judge(&history).into_result() {
                 culprits.extend(first_impossible(&history, judge).map(|position| calls[position]));
                 verdict = verdict.and(Err(why));
@@ -232,27 +239,20 @@ fn seconds(nanos: u64) -> String {
     format!("{:.3}", Duration::from_nanos(nanos).as_secs_f64())
 }
 
-/// Leaves out the unanswered calls whose values were never seen, since they only prolong the
-/// search. Such a write could explain any later mismatch, so these must go too.
-fn relevant<'a>(calls: &[&'a KeyCall]) -> Vec<&'a KeyCall> {
-    let seen: BTreeSet<&str> = calls.iter().filter_map(|call| call.value_seen()).collect();
-    let is_unseen = |call: &KeyCall| {
-        call.outcome == CallOutcome::Unknown
-            && call.value_sent().is_none_or(|value| !seen.contains(value))
-    };
-    let first = calls.iter().find(|call| call.op != KeyOp::Get && is_unseen(call));
-    let is_excused = |call: &KeyCall| {
-        call.answer() == Some(&KeyAnswer::Mismatch)
-            && first.is_some_and(|first| Some(first.invoked) < call.answered_at())
-    };
-
-    calls.iter().copied().filter(|call| !is_unseen(call) && !is_excused(call)).collect()
-}
-
+/// Returns the history of a key. No call can tell apart the values that none has seen or expected, so
+/// all unanswered writes of such values get the same one. The search then tries only one of these
+/// writes at a time, and not each pair.
 fn history(calls: &[&KeyCall]) -> History<KeyOp, KeyAnswer> {
-    let mut history = History::new();
+    let known: BTreeSet<&str> = calls.iter().filter_map(|call| call.value_compared()).collect();
+    let (mut history, mut unseen) = (History::new(), None);
     for KeyCall { node, op, invoked, outcome, .. } in calls {
-        let (op, outcome) = (op.clone(), outcome.clone());
+        let (mut op, outcome) = (op.clone(), outcome.clone());
+        if let KeyOp::Put(value) | KeyOp::Cas { to: value, .. } = &mut op
+            && outcome == CallOutcome::Unknown
+            && !known.contains(&value[..])
+        {
+            value.clone_from(unseen.get_or_insert_with(|| value.clone()));
+        }
         history.push(RecordedCall { client: *node, op, invoked: *invoked, outcome });
     }
     history

@@ -68,6 +68,21 @@ fn only_a_write_that_may_have_happened_explains_a_mismatch() {
 }
 
 #[test]
+fn an_unanswered_write_explains_one_mismatch_but_not_two() {
+    for (lost, is_valid) in [(1, false), (2, true), (1000, true)] {
+        let mut journal = journal();
+        (0..lost).for_each(|n| put(&mut journal, 0, &n.to_string(), Err(NoAnswer::Unknown)));
+        for value in ["a", "b"] {
+            put(&mut journal, 0, value, Ok(()));
+            let call = journal.invoke(0, "k", KeyOp::Cas { from: value.into(), to: "c".into() });
+            journal.finish(call, Ok(KeyAnswer::Mismatch));
+        }
+        let verdict = journal.judge(100).map_err(|why| why.contains("impossible"));
+        assert_eq!(verdict, if is_valid { Ok(()) } else { Err(true) }, "{lost}");
+    }
+}
+
+#[test]
 fn only_a_new_value_on_the_other_side_shows_a_leak() {
     let mut journal = journal();
     put(&mut journal, 0, "old", Ok(()));

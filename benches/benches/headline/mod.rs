@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use benches::disks::Disks;
+use benches::fresh::{ResultFiles, check_variables};
 use benches::headline::{Row, chart, table};
 use benches::ladder::ladder;
 use benches::medium::are_in_memory;
@@ -20,6 +21,9 @@ use crate::{core, store};
 pub const FILTER: &str = "headline";
 
 const SAMPLES: usize = 10;
+
+/// The file in which criterion saves a benchmark's times.
+const ESTIMATES: &str = "estimates.json";
 
 /// Follows the table.
 const LEGEND: &str = "\
@@ -73,6 +77,7 @@ fn selection(all: &[(Disks, Vec<WriteRoute>)]) -> Vec<Id> {
 
 /// Runs the benchmarks, and prints the table.
 pub fn run() -> Result<(), Box<dyn Error>> {
+    check_variables(|name| std::env::var_os(name).is_some())?;
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let disks = store::disks(dir);
     let ids = selection(&disks);
@@ -93,11 +98,7 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         .with_filter(format!("^({})$", names.join("|")))
         .without_plots();
 
-    // An earlier run's results must not end up in the table.
-    for id in &ids {
-        let _ = fs::remove_dir_all(results_of(&home, id));
-    }
-
+    let files = ResultFiles::before_run(ids.iter().map(|id| results_of(&home, id).join(ESTIMATES)));
     core::propose(&mut criterion);
     core::commit(&mut criterion);
     // Whoever sets a time may want it to be shorter than a cycle of the background work.
@@ -107,6 +108,11 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         if has_time { 0.0 } else { 1.0 / SAMPLES as f64 },
         store::usual_clusters,
     );
+
+    if !files.are_saved()? {
+        println!("\nThis run has saved no results, so it makes no table.");
+        return Ok(());
+    }
 
     let mut rows = Vec::new();
     for (id, name) in ids.iter().zip(names) {
@@ -144,7 +150,7 @@ fn read(results: &Path) -> Result<(u64, [f64; 3]), Box<dyn Error>> {
     };
 
     let entries = json("benchmark.json")?["throughput"]["ElementsAndBytes"]["elements"].as_u64();
-    let mean = &json("estimates.json")?["mean"];
+    let mean = &json(ESTIMATES)?["mean"];
     let interval = &mean["confidence_interval"];
     let nanos = [&interval["lower_bound"], &mean["point_estimate"], &interval["upper_bound"]];
     match (entries, nanos.map(Value::as_f64)) {

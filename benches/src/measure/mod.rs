@@ -8,6 +8,7 @@ pub(crate) mod choices;
 pub mod compare;
 pub(crate) mod cpu;
 pub mod delay;
+pub mod fresh;
 // Only `benches/peers` uses it, and has no tests of its own.
 #[cfg(test)]
 mod leader;

@@ -255,6 +255,34 @@ fn servers_are_compared_with_redis_beside_etcd_or_alone() {
 }
 
 #[test]
+fn servers_that_miss_a_rate_fail_after_all_results_are_written() {
+    for (unsent, expected) in [("0.5", 0), ("40", 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let run = |name, unsent| {
+            format!("printf 'run\t{name}\nsecond\t9\t99\t1\t1\t\n{name}\tunsent\t{unsent}\t%%\n'\n")
+        };
+        write(dir.path(), "servers", &(run("slow", unsent) + &run("fast", "0")));
+
+        let arguments = "servers --peers sh --program x --rate 100 --chart chart.svg";
+        let (code, tables, errors) = figures(arguments, dir.path());
+        assert_eq!(code, Some(expected), "{errors}");
+        assert_eq!(errors.contains("RATE MISSED in slow, so"), expected == 1, "{errors}");
+        assert!(tables.contains("fast") && dir.path().join("chart.svg").exists(), "{tables}");
+    }
+}
+
+#[test]
+fn the_variables_of_cargo_bench_are_not_ignored_in_silence() {
+    let dir = tempfile::tempdir().unwrap();
+    for variable in ["BENCH_DISKS", "BENCH_ROUND_TRIPS", "BENCH_STORES"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_figures"));
+        command.args(["core", "--filter", "nothing"]).env(variable, "5");
+        let (_, _, errors) = finish(&mut command, dir.path(), dir.path());
+        assert!(errors.contains(&format!("{variable} has no effect")), "{errors}");
+    }
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn memory_is_not_taken_for_a_disk() {
     let mounts = fs::read_to_string("/proc/mounts").unwrap();

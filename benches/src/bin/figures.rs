@@ -95,6 +95,13 @@ enum Measurement {
     Compare(CompareOptions),
 }
 
+/// The variables that choose the clusters of `cargo bench`, and the options that do so here.
+const CLUSTER_VARIABLES: [(&str, &str); 3] = [
+    ("BENCH_DISKS", "--disk"),
+    ("BENCH_ROUND_TRIPS", "--round-trip"),
+    ("BENCH_STORES", "--stores"),
+];
+
 fn main() -> ExitCode {
     begin_side();
     // If the arguments are invalid, this prints the usage and exits with code 2.
@@ -138,6 +145,13 @@ fn check_options() -> Result<FigureOptions, String> {
         }
         eprintln!("warning: --{option} has no effect on this run of `figures {name}`");
     }
+    for (variable, option) in CLUSTER_VARIABLES {
+        if std::env::var_os(variable).is_some() {
+            eprintln!(
+                "warning: {variable} has no effect on `figures`; e2e and stages take {option}"
+            );
+        }
+    }
     check_limits(name, &options).map(|()| options)
 }
 
@@ -147,7 +161,7 @@ fn run(measurement: &Measurement, options: &FigureOptions) -> Result<(), String>
         Measurement::Servers(_) => {
             #[cfg(feature = "store")]
             store::routes::routes_in(&options.dir);
-            println!("{}", benches::against::servers(options)?);
+            benches::against::servers(options)?;
         }
         #[cfg(feature = "store")]
         Measurement::E2e(_) => store::e2e::try_run(options)?,
@@ -159,9 +173,7 @@ fn run(measurement: &Measurement, options: &FigureOptions) -> Result<(), String>
         Measurement::Stages(_) => store::stages::stages(options)?,
         #[cfg(feature = "store")]
         Measurement::Overload(_) => store::overload::overload(options)?,
-        _ if let Some(peer) = options.against => {
-            println!("{}", benches::against::run(peer, options)?);
-        }
+        _ if let Some(peer) = options.against => benches::against::run(peer, options)?,
         Measurement::Core(_) => benches::core::run(options),
         Measurement::CoreFixed(_) => benches::core::run_fixed(options),
         Measurement::Idle(_) => benches::idle::run(options),

@@ -4,6 +4,7 @@
 //! and the median over all rounds counts. The order alternates, so that a cell doesn't always
 //! follow the same one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::measure::options::FigureOptions;
@@ -24,6 +25,17 @@ pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &FigureOptions) {
     for (name, figure, values) in take_rounds(cells, rounds) {
         print_median(&name, figure, values, !options.no_range);
     }
+}
+
+/// Fails if any run has missed its rate. Call this after all results have been written.
+pub(crate) fn check_rates(missed: impl IntoIterator<Item = String>) -> Result<(), String> {
+    let missed = Vec::from_iter(BTreeSet::from_iter(missed));
+    // A side's comparison finds this in the results, and still needs the other rounds.
+    if missed.is_empty() || turn::is_side() {
+        return Ok(());
+    }
+    let runs = missed.join(", ");
+    Err(format!("RATE MISSED in {runs}, so those latencies are lower bounds. Try a lower --rate"))
 }
 
 /// Warns if other programs are using the processors, because the figures are then worth little.

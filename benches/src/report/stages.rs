@@ -31,6 +31,7 @@ pub(crate) struct Breakdown {
     pub(crate) entries_per_sync: f64,
     pub(crate) writes_per_second: f64,
     pub(crate) samples: u64,
+    pub(crate) has_missed_rate: bool,
 }
 
 impl Breakdown {
@@ -122,6 +123,7 @@ mod tests {
             entries_per_sync: 8.0,
             writes_per_second: 1.0,
             samples: 1,
+            has_missed_rate: false,
         };
         assert_eq!(load.starts(), [0.0, 10.0, 30.0, 30.0, 80.0, 430.0, 460.0]);
 

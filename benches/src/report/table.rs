@@ -87,6 +87,16 @@ impl Results {
         }
     }
 
+    /// Returns each subject and cell that has missed its rate in any round.
+    pub(crate) fn missed_rates(&self) -> Vec<String> {
+        let mut missed = Vec::new();
+        for ((cell, _), subjects) in self.values.iter().filter(|((_, it), _)| it == "unsent") {
+            let late = subjects.iter().filter(|(_, rounds)| rounds.iter().any(|it| *it > 0.0));
+            missed.extend(late.map(|(subject, _)| format!("{subject}/{cell}")));
+        }
+        missed
+    }
+
     /// Forgets a subject, so that it can't count as a variant of another.
     pub(crate) fn remove(&mut self, subject: &str) {
         self.values.values_mut().for_each(|subjects| _ = subjects.remove(subject));
@@ -283,6 +293,16 @@ mod tests {
             "| batches of 1 | 0.0300 | plain | 0.0100 | 3.00 |",
         ];
         assert_eq!(rows(&results.tables(&["raftkv"], "x").unwrap()), expected);
+    }
+
+    #[test]
+    fn a_rate_that_any_round_has_missed_is_found() {
+        let mut results = Results::default();
+        for unsent in [0.0, 0.2, 0.0] {
+            results.add(&format!("e2e/a/rate9\tunsent\t0\t%\ne2e/x/rate9\tunsent\t{unsent}\t%"));
+            results.add("e2e/a/rate9\tp50\t7\tus");
+        }
+        assert_eq!(results.missed_rates(), ["x/rate9"]);
     }
 
     #[test]

@@ -40,7 +40,7 @@ struct Second {
 /// The unbroken run of one cluster.
 #[derive(Default)]
 pub(crate) struct Run {
-    name: String,
+    pub(crate) name: String,
     totals: Vec<(String, f64)>,
     seconds: Vec<Second>,
 }
@@ -68,6 +68,11 @@ pub(crate) fn runs(printed: &str) -> Vec<Run> {
     runs
 }
 
+/// Returns the runs that have missed their rate. A few requests are always unsent when a run ends.
+pub(crate) fn missed(runs: &[Run]) -> impl Iterator<Item = &Run> {
+    runs.iter().filter(|run| run.total("unsent") >= 1.0)
+}
+
 pub(crate) fn tables(runs: &[Run]) -> String {
     let header =
         |titles: &[&str]| ["run"].iter().chain(titles).map(|it| (*it).to_owned()).collect();
@@ -87,7 +92,7 @@ pub(crate) fn tables(runs: &[Run]) -> String {
         totals.push([&[run.name.clone()][..], &figures].concat());
         kinds.push(run.by_kind());
     }
-    let missed = runs.iter().filter(|run| run.total("unsent") >= 1.0).map(|run| {
+    let missed = missed(runs).map(|run| {
         format!("RATE MISSED in {}: {:.0} % were never sent.\n", run.name, run.total("unsent"))
     });
     markdown(&totals) + &markdown(&kinds) + &missed.collect::<String>() + LEGEND

@@ -157,6 +157,11 @@ impl Client {
         self.arrivals.is_some()
     }
 
+    /// Returns how many planned writes haven't been sent. If a run ends with any, it has missed its rate.
+    pub(crate) fn unsent(&self) -> u64 {
+        self.arrivals.as_ref().map_or(0, |arrivals| arrivals.left)
+    }
+
     pub(crate) fn is_done(&self) -> bool {
         self.in_flight.is_empty() && self.next_start().is_none()
     }
@@ -190,18 +195,18 @@ impl Client {
         for run in runs {
             all.extend(run.arrivals.clone().into_iter().flatten().map(|planned| run.now - planned));
         }
-        if let unsent @ 1.. = all.len() - answered {
-            eprintln!(
-                "warning: a rate was missed: {unsent} of {} writes were never sent",
-                all.len()
-            );
-        }
         all.sort_unstable();
 
         let at = |share: f64| micros(all[((all.len() - 1) as f64 * share).round() as usize]);
         let rate =
             answered as f64 / runs.iter().map(Client::elapsed).sum::<Duration>().as_secs_f64();
-        vec![("writes_per_s", rate, "1/s"), ("p50", at(0.50), "us"), ("p99", at(0.99), "us")]
+        let mut readings =
+            vec![("writes_per_s", rate, "1/s"), ("p50", at(0.50), "us"), ("p99", at(0.99), "us")];
+        if runs.iter().any(Client::has_fixed_rate) {
+            let unsent = runs.iter().map(Client::unsent).sum::<u64>();
+            readings.push(("unsent", 100.0 * unsent as f64 / all.len() as f64, "%"));
+        }
+        readings
     }
 }
 
@@ -281,6 +286,7 @@ mod tests {
         assert_eq!(client.take_due(), 100);
         client.advance(100, late);
         assert!(client.is_done() && client.latencies.iter().all(|time| *time >= SECOND / 2));
+        assert_eq!(Client::readings(&[client])[3], ("unsent", 0.0, "%"));
     }
 
     #[test]
@@ -290,7 +296,9 @@ mod tests {
         assert_eq!(client.take_due(), IN_FLIGHT_MAX);
         client.advance(IN_FLIGHT_MAX, client.start + 4 * SECOND);
         assert!(client.is_done());
-        assert_eq!(Client::readings(&[client])[0], ("writes_per_s", 1024.0, "1/s"));
+        let readings = Client::readings(&[client]);
+        assert_eq!(readings[0], ("writes_per_s", 1024.0, "1/s"));
+        assert_eq!(readings[3], ("unsent", 59.04, "%"));
     }
 
     #[test]

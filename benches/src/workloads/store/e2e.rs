@@ -6,6 +6,8 @@
 //! with or without a [delay](crate::delay). Their state machine does nothing but validate commands,
 //! so the results cover everything except for the storage engine.
 
+use std::sync::mpsc;
+
 use kv_db::node::unsynced::open_unsynced;
 use kv_db::node::{directory_opener, open_directory};
 use raftstore::disk::WriteRoute;
@@ -44,11 +46,10 @@ pub fn try_run(options: &FigureOptions) -> Result<(), String> {
     routes_on(&options.dir, &options.disk)?;
 
     if options.against.is_some() || options.chart.is_some() || options.baseline.is_some() {
-        println!("{}", against::compare(options.against, options)?);
+        against::compare(options.against, options)
     } else {
-        run(options)?;
+        run(options)
     }
-    Ok(())
 }
 
 /// Runs the measurement for each disk, round trip and load.
@@ -68,12 +69,21 @@ fn run(options: &FigureOptions) -> Result<(), String> {
     // The kernel writes an unsynced log back later, which would disturb other measurements.
     let wants_unsynced = options.filter.iter().any(|part| part.contains("unsynced"));
     let subjects = variants().into_iter().map(subject).filter(|it| it.is_synced || wants_unsynced);
+    let (misses, missed) = mpsc::channel();
     let cells = plan.trials(subjects.collect()).into_iter().map(|(name, mut measure)| {
         let convert = |(metric, value, unit)| figure(metric, value, unit);
-        Cell::new(name, move || measure().into_iter().map(convert).collect())
+        let misses = misses.clone();
+        Cell::new(name.clone(), move || {
+            let readings = measure();
+            // The median would hide a single round.
+            if readings.iter().any(|&(metric, share, _)| metric == "unsent" && share > 0.0) {
+                misses.send(name.clone()).expect("the receiver outlives the cells");
+            }
+            readings.into_iter().map(convert).collect()
+        })
     });
     cells::run(cells.collect(), options.rounds(5), options);
-    Ok(())
+    cells::check_rates(missed.try_iter())
 }
 
 fn subject((name, open): (&'static str, OpenDisk)) -> Subject {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kv_db::node::open_directory;
 use raftstore::node::metrics::NodeMetrics;
 
+use crate::measure::cells::check_rates;
 use crate::measure::medium::{IN_MEMORY, are_in_memory};
 use crate::measure::options::{FigureOptions, check_output};
 use crate::measure::rig::client::{Client, Load};
@@ -23,6 +24,7 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
     check_output("--chart", options.chart.as_deref())?;
     routes_on(&options.dir, &options.disk)?;
 
+    let mut missed = Vec::new();
     for disks in &options.disk {
         for followers in options.followers()? {
             for bytes in options.payloads(&[256]) {
@@ -42,6 +44,8 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
                 );
 
                 print!("{}", table(&setting, &loads));
+                missed
+                    .extend(loads.iter().filter(|it| it.has_missed_rate).map(|it| it.load.clone()));
                 if let Some(path) = &options.chart {
                     let written = std::fs::write(path, waterfall(&setting, &loads));
                     written.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -49,7 +53,7 @@ pub fn stages(options: &FigureOptions) -> Result<(), String> {
             }
         }
     }
-    Ok(())
+    check_rates(missed)
 }
 
 /// Runs all loads on one warm cluster.
@@ -103,6 +107,7 @@ fn breakdown(load: Load, client: &Client, metrics: [NodeMetrics; 2]) -> Result<B
         entries_per_sync: writes / (metrics[1].counters.syncs - metrics[0].counters.syncs) as f64,
         writes_per_second: writes / client.elapsed().as_secs_f64(),
         samples: grown[0].0,
+        has_missed_rate: client.unsent() > 0,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Detects broken connections early.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,34 @@ use crate::transport::tls::{MaybeTlsStream, Wait};
 /// Binds the first address of a name that this machine has. Fails if the port is in use at any of
 /// them, since some callers would reach the other program.
 pub fn listen(name: impl ToSocketAddrs) -> io::Result<TcpListener> {
-    let addresses = Vec::from_iter(name.to_socket_addrs()?);
-    let mut errors = addresses.iter().filter_map(|at| TcpListener::bind(at).err());
-    let in_use = errors.find(|error| error.kind() == io::ErrorKind::AddrInUse);
-    in_use.map_or_else(|| TcpListener::bind(&addresses[..]), Err)
+    bind_first(name.to_socket_addrs()?, TcpListener::bind)
+}
+
+/// Binds each address only once. A socket that we have closed may still hold its port, since a
+/// process that another thread is spawning has a copy of it.
+pub(super) fn bind_first(
+    addresses: impl IntoIterator<Item = SocketAddr>,
+    mut bind: impl FnMut(SocketAddr) -> io::Result<TcpListener>,
+) -> io::Result<TcpListener> {
+    let mut bound = Vec::new();
+    let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+    for at in addresses {
+        if bound.iter().any(|(own, _)| overlap(*own, at)) {
+            continue;
+        }
+        match bind(at) {
+            Ok(listener) => bound.push((at, listener)),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+            Err(error) => failure = error,
+        }
+    }
+    bound.into_iter().next().map(|(_, listener)| listener).ok_or(failure)
+}
+
+/// Returns whether a listener at one address may keep us from binding the other.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let [a, b] = [one, other].map(|at| at.ip().to_canonical());
+    one.port() == other.port() && (a == b || a.is_unspecified() || b.is_unspecified())
 }
 
 /// Lets the operating system close the connection if sent data isn't acknowledged within `timeout`.

@@ -181,6 +181,12 @@ impl TcpTransport {
         for time in [retry_min, retry_max, connect_timeout, io_timeout, silence_max] {
             *time = crate::platform::FOREVER.min(*time);
         }
+        if [config.connect_timeout, config.io_timeout, config.silence_max].contains(&Duration::ZERO)
+        {
+            let why = "`connect_timeout`, `io_timeout` and `silence_max` must not be zero. For no limit, \
+                       use `Duration::MAX`";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         if config.is_private() {
             let address = listener.local_addr()?;
             if !account::is_loopback(address.ip()) {

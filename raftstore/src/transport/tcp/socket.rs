@@ -12,6 +12,9 @@ use crate::platform;
 use crate::transport::frame;
 use crate::transport::tls::{MaybeTlsStream, Wait};
 
+/// Linux refuses more than 32,767 seconds between keepalives.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_hours(9);
+
 /// Binds the first address of a name that this machine has. Fails if the port is in use at any of
 /// them, since some callers would reach the other program.
 pub fn listen(name: impl ToSocketAddrs) -> io::Result<TcpListener> {
@@ -49,7 +52,7 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 /// By default, that takes about 15 minutes. Moreover, retransmissions become less and less
 /// frequent, which would delay the recovery from network outages.
 pub fn break_when_dead(socket: impl AsFd, timeout: Duration) -> io::Result<()> {
-    let probe_every = (timeout / 3).max(Duration::from_secs(1));
+    let probe_every = (timeout / 3).clamp(Duration::from_secs(1), PROBE_INTERVAL_MAX);
     sockopt::set_socket_keepalive(&socket, true)?;
     sockopt::set_tcp_keepidle(&socket, probe_every)?;
     sockopt::set_tcp_keepintvl(&socket, probe_every)?;

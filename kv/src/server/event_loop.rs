@@ -43,7 +43,7 @@ use crate::server::connection::Connection;
 use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
 use crate::server::failover::{Disconnect, is_administrative};
 use crate::server::socket::Socket;
-use crate::server::state::{ClientState, DENIED, REMOVED, ServerState};
+use crate::server::state::{ClientState, REMOVED, ServerState};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
 pub(crate) const WAKER: Token = Token(usize::MAX - 1);
@@ -57,6 +57,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// If sent data isn't acknowledged for this long, the connection is closed. This includes clients
 /// that are alive but don't read their replies, so it must not be much shorter than in Redis.
 const DEAD_AFTER: Duration = Duration::from_secs(300);
+
+/// The limit on connections that are denied. They don't count as clients, so that another account
+/// can't lock out the store's own.
+pub(super) const DENIED_MAX: usize = 32;
 
 /// The interval at which we check for idle connections.
 const IDLE_SWEEP: Duration = Duration::from_secs(1);
@@ -92,6 +96,8 @@ pub(crate) struct EventLoop {
     /// For the warning about the limit on clients.
     rejections: RateLimit,
     excess: ExcessClients,
+    /// The slots of the connections that are denied, oldest first.
+    denied: VecDeque<usize>,
     sweep_at: Option<Instant>,
     scratch: Vec<u8>,
     args: Vec<Bytes>,
@@ -126,6 +132,7 @@ impl EventLoop {
             has_logged_failure: false,
             rejections: RateLimit::default(),
             excess: ExcessClients::default(),
+            denied: VecDeque::new(),
             sweep_at,
             scratch: vec![0; SCRATCH_BYTES],
             args: Vec::new(),
@@ -281,8 +288,11 @@ impl EventLoop {
     }
 
     fn welcome(&mut self, mut socket: TcpStream, peer: std::net::SocketAddr) -> io::Result<()> {
-        let clients_max = self.world.options.clients_max;
-        if self.world.connected >= clients_max {
+        // Once the client has closed its socket, that has no owner, so this can't wait for a command.
+        let (local, options) = (socket.local_addr()?, &self.world.options);
+        let is_denied = options.password.is_none() && !(options.trusts)(peer, local);
+        let clients_max = options.clients_max;
+        if !is_denied && self.world.connected >= clients_max {
             if let Some(remark) = self.rejections.admit(self.world.started.elapsed()) {
                 log::warn!(
                     "rejecting clients, since {clients_max} are already connected. To allow more, raise --max-clients and the \
@@ -292,23 +302,8 @@ impl EventLoop {
             self.world.counters.rejected += 1;
             return self.reject_excess(socket, peer);
         }
-        let (password, trusts) = (&self.world.options.password, self.world.options.trusts);
-        let is_denied = password.is_none() && !trusts(peer, socket.local_addr()?);
-        if is_denied {
-            self.world.counters.rejected += 1;
-            // A client that has already closed its socket can't read the error.
-            if let Some(remark) = self.rejections.admit(self.world.started.elapsed()) {
-                log::warn!(
-                    "rejected the commands of {peer}, which is another account or machine, or has closed its \
-                     connection too early to tell. To serve it, set --password-file or --no-password{remark}"
-                );
-            }
-            if self.world.options.tls.is_none() {
-                return socket.write_all(DENIED);
-            }
-        }
+
         socket.set_nodelay(true)?;
-        let local = socket.local_addr()?;
         break_when_dead(&socket, DEAD_AFTER)?;
         let tls = self.world.options.tls.as_ref();
         let tls = tls.map(|tls| tls.session(Side::AcceptClient, peer.ip())).transpose()?;
@@ -325,9 +320,28 @@ impl EventLoop {
             None => self.world.connections.push(connection),
         }
         self.next_id += 1;
-        self.world.connected += 1;
         self.list(slot);
+        if is_denied {
+            self.denied.push_back(slot);
+            self.limit_denied();
+        } else {
+            self.world.connected += 1;
+        }
         Ok(())
+    }
+
+    /// Closes the oldest of the connections that are denied, if there are too many.
+    fn limit_denied(&mut self) {
+        if self.denied.len() <= DENIED_MAX {
+            return;
+        }
+
+        // In a burst of connections, it has had no turn yet to learn why it isn't served.
+        let oldest = self.denied[0];
+        self.serve(oldest);
+        if let Some(connection) = self.take_out(oldest) {
+            self.close(oldest, connection);
+        }
     }
 
     fn reject_excess(&mut self, mut socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
@@ -496,7 +510,11 @@ impl EventLoop {
         }
         connection.count(&mut self.world, 0);
         self.world.cursors.disown(connection.session.id);
-        self.world.connected -= 1;
+        if connection.session.is_denied {
+            self.denied.retain(|other| *other != slot);
+        } else {
+            self.world.connected -= 1;
+        }
         self.free.push(slot);
         if connection.session.wants_backup.is_some() {
             self.world.backups.send(*connection, &self.world, &self.stop);
@@ -512,16 +530,20 @@ impl EventLoop {
         connection.socket.finish();
     }
 
-    /// If clients use too much memory, closes the largest connections until it's fine again.
+    /// If clients use too much memory, closes the largest connections until it's fine again. Those
+    /// that are denied go first.
     fn close_largest(&mut self) {
         while self.world.client_bytes > self.world.client_bytes_max() {
-            let held = |slot: &usize| self.world.connections[*slot].as_ref().map(|c| c.counted);
+            let rank = |c: &Connection| (c.session.is_denied && c.counted > 0, c.counted);
+            let held = |slot: &usize| self.world.connections[*slot].as_deref().map(rank);
             let Some(slot) = (0..self.world.connections.len()).max_by_key(held) else { return };
             let Some(mut connection) = self.take_out(slot) else { return };
             let (peer, bytes) = (connection.session.peer, connection.counted);
-            log::warn!(
-                "disconnected client {peer}, which was using the most memory ({bytes} bytes)"
-            );
+            if !connection.session.is_denied {
+                log::warn!(
+                    "disconnected client {peer}, which was using the most memory ({bytes} bytes)"
+                );
+            }
             connection.say_last(
                 "-OOM this client has too much unprocessed data; closing the connection\r\n",
             );

@@ -9,6 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_db::redis::resp::Version;
 use kv_db::redis::table::{ClientCommand, Handler, Spec};
+use raftstore::rate_limit::RateLimit;
 
 use crate::server::backup::{Backups, Extent};
 use crate::server::connection::Connection;
@@ -18,7 +19,7 @@ use crate::server::scan::Cursors;
 use crate::server::script_cache::ScriptCache;
 use crate::server::{Backend, ClientLoad, RedisOptions};
 
-/// For other accounts and machines, if there is no password.
+/// The reply to each command of another account, if there is no password.
 pub(crate) const DENIED: &[u8] = b"-DENIED this store has no password, so it serves only its own account and root. \
     Start it with --password-file, or with --no-password if everyone who can reach it may read and write\r\n";
 
@@ -47,9 +48,10 @@ pub(crate) struct ClientState {
     pub(crate) watches: Watches,
     /// True if the client has authenticated, or if no password is required.
     pub(crate) is_authenticated: bool,
-    /// True if the client needs a password but none is set. When using TLS, we can't say so before
-    /// the handshake, so we return the error in response to the first command.
+    /// True if the client needs a password but none is set.
     pub(crate) is_denied: bool,
+    /// True once such a client has asked for something. Until then, it may only be checking the port.
+    pub(crate) is_rejected: bool,
     /// Close the connection once all replies have been sent.
     pub(crate) closing: bool,
     /// The client has asked for a backup.
@@ -103,6 +105,7 @@ impl ClientState {
             watches: Watches::default(),
             is_authenticated: false,
             is_denied: false,
+            is_rejected: false,
             closing: false,
             wants_backup: None,
         }
@@ -178,7 +181,10 @@ pub(crate) struct ServerState {
     pub(crate) failover: Failover,
     /// All connections, except for the one whose commands are being executed.
     pub(crate) connections: Vec<Option<Box<Connection>>>,
+    /// The number of clients, without those that are denied.
     pub(crate) connected: usize,
+    /// For the warning about those.
+    pub(crate) denials: RateLimit,
     /// Memory for the input, commands and replies of all clients.
     pub(crate) client_bytes: usize,
     /// The buffer into which all connections decrypt their input.
@@ -233,6 +239,7 @@ impl ServerState {
             backups: Backups::default(),
             connections: Vec::new(),
             connected: 0,
+            denials: RateLimit::default(),
             client_bytes: 0,
             plaintext: Vec::new(),
             load: Arc::default(),

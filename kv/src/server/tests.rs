@@ -1,6 +1,7 @@
 //! Tests with real connections, but only a state machine behind them.
 
 mod commands;
+mod denied;
 mod memory;
 #[cfg(feature = "lua")]
 mod scripts;

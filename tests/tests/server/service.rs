@@ -157,8 +157,27 @@ fn without_a_password_only_the_own_account_and_root_are_served() {
     assert_eq!(root.ask("GET k").text(), "own");
 
     store.stop().unwrap();
+    let log = machine.log();
+    assert!(log.contains("--password-file") && !log.contains("--no-password"), "{log}");
     let _store = machine.serve(&format!("{AS_USER} --no-password"));
     assert_eq!(send_as(other, &at, "EXISTS k", true), ":1\r\n");
+}
+
+#[test]
+fn a_check_of_the_port_is_not_taken_for_another_account() {
+    let machine = Machine::new();
+    let (mut store, _) = machine.serve(AS_ROOT);
+    let address = machine.address(0);
+
+    // The store only sees these sockets when they have no owner any more.
+    store.signal(Signal::STOP).unwrap();
+    (0..50).for_each(|_| drop(std::net::TcpStream::connect(&address).unwrap()));
+    store.signal(Signal::CONT).unwrap();
+
+    let stats = RedisClient::open(address.parse().unwrap(), LONG).unwrap().ask("INFO stats").text();
+    assert!(stats.contains("rejected_connections:0"), "{stats}");
+    store.stop().unwrap();
+    assert!(!machine.log().contains("rejected"), "{}", machine.log());
 }
 
 #[test]

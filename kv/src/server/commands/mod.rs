@@ -33,8 +33,7 @@ impl Context<'_> {
     pub(crate) fn run(&mut self, spec: Option<&'static Spec>, args: &mut Vec<Bytes>) {
         self.world.counters.commands += 1;
         if self.session.is_denied {
-            self.session.closing = true;
-            return self.answer(|w| w.raw(DENIED));
+            return self.deny();
         }
         self.session.expect(spec);
         if let Err(failure) = self.execute_or_queue(spec, args) {
@@ -42,6 +41,23 @@ impl Context<'_> {
             self.session.closing |= asks_for_silence(args);
             self.fail(&failure);
         }
+    }
+
+    /// Answers a client that needs a password although none is set.
+    #[cold]
+    fn deny(&mut self) {
+        if !std::mem::replace(&mut self.session.is_rejected, true) {
+            self.world.counters.rejected += 1;
+            // A client that has already closed its socket can't read the error.
+            if let Some(remark) = self.world.denials.admit(self.world.started.elapsed()) {
+                log::warn!(
+                    "rejected the commands of {}, which is another account, or has closed its connection too \
+                     early to tell. To serve it, set --password-file FILE, and give it that password{remark}",
+                    self.session.peer
+                );
+            }
+        }
+        self.answer(|w| w.raw(DENIED));
     }
 
     /// Returns an error if the command is rejected without being executed.
@@ -79,6 +95,9 @@ impl Context<'_> {
 
     /// Sends an error to the client, and marks the current transaction (if any) as broken.
     pub(crate) fn fail(&mut self, failure: &Failure) {
+        if self.session.is_denied {
+            return self.deny();
+        }
         self.session.break_transaction();
         self.answer(|w| w.error(&failure.0));
     }

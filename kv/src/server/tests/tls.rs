@@ -135,8 +135,7 @@ fn an_encrypted_client_learns_that_it_needs_a_password() {
     for command in ["AUTH default x", "SET k v"] {
         let mut client = server.client();
         client.send(format!("{command}\r\nSET k v\r\n"));
-        client.expect(DENIED);
-        client.expect_end();
+        client.expect(DENIED.repeat(2));
     }
     assert!(server.running.memory.requests().is_empty());
 }

@@ -225,8 +225,8 @@ pub(crate) fn passwords(told: &SeenErrors) {
     assert_eq!(client.ask("GET k"), RedisReply::Bulk(None));
 
     let cluster = ServerCluster::start(1, |options| options.server.trusts = |_, _| false);
-    let refused = cluster.client(cluster.leader()).reply().unwrap();
-    told.note("a client of another machine", refused, "DENIED this store has no password");
+    let refused = cluster.client(cluster.leader()).ask("PING");
+    told.note("a client of another account", refused, "DENIED this store has no password");
 }
 
 /// There's more data than the system's socket buffers can hold, and the client doesn't read it.

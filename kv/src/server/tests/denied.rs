@@ -1,0 +1,87 @@
+//! Clients of other accounts, at a store without a password.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::memory::{Client, Running};
+use crate::limits::REQUEST_BYTES_MAX;
+use crate::server::RedisOptions;
+use crate::server::event_loop::DENIED_MAX;
+use crate::server::state::DENIED;
+
+/// Starts a server that only trusts its first client, and returns that too.
+macro_rules! server_and_owner {
+    ($options:expr) => {{
+        static IS_FIRST: AtomicBool = AtomicBool::new(true);
+        let trusts = |_, _| IS_FIRST.swap(false, Ordering::Relaxed);
+        let server = Running::with(RedisOptions { trusts, ..$options });
+        let owner = server.client();
+        (server, owner)
+    }};
+}
+
+fn denied(server: &Running) -> Client {
+    let mut client = server.client();
+    client.send("PING\r\n");
+    client.expect(DENIED);
+    client
+}
+
+fn has_info(owner: &mut Client, line: &str) -> bool {
+    owner.send("INFO\r\n");
+    owner.string().lines().any(|it| it == line)
+}
+
+#[test]
+fn a_client_is_judged_when_it_asks_for_something() {
+    let (server, mut owner) = server_and_owner!(RedisOptions::default());
+    let mut probe = server.client();
+    probe.end();
+    probe.expect_end();
+    assert!(has_info(&mut owner, "rejected_connections:0"));
+
+    let mut other = denied(&server);
+    for command in ["AUTH x", "HELLO 3", "RESET", "SET k v", "BACKUP", "NONSENSE"] {
+        other.send(format!("{command}\r\n"));
+        other.expect(DENIED);
+    }
+    other.command(&[b"SET", b"k", &vec![b'x'; REQUEST_BYTES_MAX + 1]]);
+    other.send("GET k\r\n");
+    other.expect(DENIED.repeat(2));
+    assert!(server.memory.requests().is_empty());
+    assert!(has_info(&mut owner, "rejected_connections:1"));
+}
+
+#[test]
+fn denied_clients_have_their_own_limit_and_the_oldest_goes() {
+    let (server, mut owner) =
+        server_and_owner!(RedisOptions { clients_max: 1, ..RedisOptions::default() });
+    let mut others: Vec<_> = (0..DENIED_MAX + 2).map(|_| denied(&server)).collect();
+
+    others[..2].iter_mut().for_each(Client::expect_end);
+    for other in &mut others[2..] {
+        other.send("PING\r\n");
+        other.expect(DENIED);
+    }
+    assert!(has_info(&mut owner, "connected_clients:1"));
+}
+
+/// All clients share 1 MiB. The owner holds more of it than any other.
+#[test]
+fn denied_clients_lose_their_memory_first() {
+    let (server, mut owner) =
+        server_and_owner!(RedisOptions { memory_max: 4 << 20, ..RedisOptions::default() });
+    owner.ask("MULTI", "+OK");
+    for _ in 0..20 {
+        owner.command(&[b"SET", b"k", &[b'x'; 40_000]]);
+        owner.expect("+QUEUED\r\n");
+    }
+
+    let unfinished = format!("PING\r\nSET k {}", "x".repeat(20_000));
+    let _others = [(); DENIED_MAX].map(|()| {
+        let mut other = server.client();
+        other.send(&unfinished);
+        other.expect(DENIED);
+        other
+    });
+    owner.ask("DISCARD", "+OK");
+}

@@ -51,7 +51,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let stores: Vec<_> =
         asked.or_else(|| known.as_ref().map(StoreFile::founders)).unwrap_or_else(default);
     let mut server = serve.options(stores.len())?;
-    serve.check_accounts()?;
+    serve.access.check_accounts()?;
     // The standard library doesn't have random numbers, but `RandomState` is seeded with some.
     let new = || ClusterId(RandomState::new().hash_one(0));
     let has_grown = known.iter().flat_map(|it| it.addresses.keys()).any(|id| !stores.contains(id));

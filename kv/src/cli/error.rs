@@ -10,6 +10,7 @@ use raftstore::start::StartError;
 use raftstore::transport::tls::TlsError;
 use raftstore::wal::WalError;
 
+use super::access::AccessError;
 use super::backup::BackupError;
 use super::cert::CertError;
 use super::directory::{DirectoryError, mixed_advice};
@@ -71,16 +72,8 @@ pub(crate) enum RunError {
          raftkv init {data} {options}"
     )]
     LoneFounder { data: String, options: String },
-    #[error(
-        "{0} is not a loopback address, so anyone on the network could read and change all data. Add --tls DIR, with \
-         certificates from `raftkv cert DIR`. If you trust the network, add --no-tls instead, or set RAFTKV_NO_TLS=true"
-    )]
-    PlainText(String),
-    #[error(
-        "{0}. Allow that, e.g. in the service's RestrictAddressFamilies. Or choose both --password-file or \
-         --no-password, and --tls or --no-tls"
-    )]
-    Accounts(io::Error),
+    #[error(transparent)]
+    Access(#[from] AccessError),
     #[error(
         "the addresses of the store in {} are not known yet. Use --id, --peers and --listen", .0.display()
     )]
@@ -215,8 +208,7 @@ impl RunError {
             | RunError::NoCertificate(_)
             | RunError::NewStore(_)
             | RunError::LoneFounder { .. }
-            | RunError::PlainText(_)
-            | RunError::Accounts(_)
+            | RunError::Access(_)
             | RunError::NoAddress(_)
             | RunError::Saved(_) => true,
             RunError::ClusterPort(error) => error.is_permanent(),

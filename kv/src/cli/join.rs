@@ -95,7 +95,7 @@ pub(super) fn join(
         // The password and the data would cross the network too. A name may only resolve after a while.
         let nearest =
             cluster.to_socket_addrs().into_iter().flatten().max_by_key(|at| is_loopback(at.ip()));
-        args.check_tls(nearest)?;
+        args.serve.access.check_exposure(nearest.filter(|_| args.listen.is_none()), nearest)?;
         Ok(contact.ask(|connection| Ok(connection.local_ip())).map_err(JoinError::from)?)
     };
     let ip = patiently("join", signals, is_passing, local_ip)?;
@@ -103,7 +103,7 @@ pub(super) fn join(
     let clients = listen_when_named(args.listen.as_ref().unwrap_or(&free), signals)?;
     let others = listen_when_named(args.listen_peers.as_ref().unwrap_or(&free), signals)?;
     let (at, for_others) = (clients.local_addr()?, others.local_addr()?);
-    args.check_tls([at, for_others, SocketAddr::new(ip, for_others.port())])?;
+    args.serve.access.check_exposure([at], [for_others, SocketAddr::new(ip, for_others.port())])?;
     let address = match (&args.advertise, &args.listen_peers) {
         (Some(address), _) => address.clone(),
         (None, Some(address)) if !for_others.ip().is_unspecified() => address.clone(),

@@ -25,6 +25,7 @@
 use std::fmt;
 use std::fs;
 use std::io::{self, IsTerminal};
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use raft::{Index, LogId};
 use raftstore::disk::{DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::Halt;
+use raftstore::transport::account::is_loopback;
 use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
@@ -372,9 +374,15 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
 /// Returns the command for the first start, with all options that aren't saved in the directory.
 pub(super) fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> String {
     let peers = if record.addresses.is_empty() { " --id N --peers N=HOST:PORT" } else { "" };
-    let is_complete = SavedSettings::parse(&record.note).get("listen").is_some();
-    let listen = if is_complete { "" } else { " --listen HOST:PORT" };
-    format!("raftkv server --data {data}{peers}{listen}")
+    let note = SavedSettings::parse(&record.note);
+    let listen = if note.get("listen").is_some() { "" } else { " --listen HOST:PORT" };
+
+    let address = note.get("listen").and_then(|at| at.parse::<SocketAddr>().ok());
+    let is_exposed = address.is_some_and(|at| !is_loopback(at.ip()));
+    let lacks = |with, without| is_exposed && note.get(with).or(note.get(without)).is_none();
+    let password = if lacks("password-file", "no-password") { " --password-file FILE" } else { "" };
+    let tls = if lacks("tls", "no-tls") { " --tls DIR" } else { "" };
+    format!("raftkv server --data {data}{peers}{listen}{password}{tls}")
 }
 
 fn is_confirmed() -> bool {

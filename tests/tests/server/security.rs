@@ -130,7 +130,7 @@ fn plain_text_beyond_loopback_is_asked_for_once_and_before_anything_is_written()
     cluster.set_nonblocking(true).unwrap();
     assert!(cluster.accept().is_err() && !Path::new(&data).exists());
 
-    let first = ["--id", "1", "--peers", &peers, "--listen", &open, "--no-tls"];
+    let first = ["--id", "1", "--peers", &peers, "--listen", &open, "--no-tls", "--no-password"];
     for options in [&first[..], &[]] {
         let (mut store, log) = server(Path::new(&data), options);
         wait_for_text(&log, "Ctrl-C stops");
@@ -138,6 +138,46 @@ fn plain_text_beyond_loopback_is_asked_for_once_and_before_anything_is_written()
         fs::remove_file(log).unwrap();
     }
     assert_eq!(run(&["server", "--data", &data, "--unset", "no-tls"]).0, 2);
+}
+
+#[test]
+fn a_client_port_beyond_loopback_needs_a_choice_about_the_password() {
+    let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let (data, password) = (path("data"), path("password"));
+    fs::write(&password, "secret").unwrap();
+    let [near, peer] = [0, 1].map(|at| format!("127.0.0.1:{}", ports.at(at)));
+    let open = format!("0.0.0.0:{}", ports.at(2));
+    let is_refused = |options: &[&str]| {
+        let (code, says) = run(&[&["server", "--data", &data, "--no-tls"], options].concat());
+        assert!(code == 2 && says.contains("--password-file FILE"), "{says}");
+        assert!(says.contains("--listen 127.0.0.1:") && !says.contains("no-password"), "{says}");
+    };
+    let starts = |options: &[&str]| {
+        let (mut store, log) = server(Path::new(&data), &[&["--no-tls"], options].concat());
+        wait_for_text(&log, "Ctrl-C stops");
+        store.stop().unwrap();
+        fs::remove_file(log).unwrap();
+    };
+
+    // Nothing accepts its connections, so a store that had contacted it would still wait.
+    let cluster = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    is_refused(&["--listen", &open, "--join", &cluster.local_addr().unwrap().to_string()]);
+    is_refused(&["--listen", &open, "--id", "1", "--peers", &format!("1={peer},2=127.0.0.1:1")]);
+    assert!(!Path::new(&data).exists());
+
+    let (_, says) =
+        run(&["init", &data, "--id", "1", "--peers", &format!("1={peer}"), "--listen", &open]);
+    assert!(says.ends_with("--password-file FILE --tls DIR\n"), "{says}");
+    is_refused(&[]);
+    starts(&["--password-file", &password]);
+    starts(&[]);
+
+    // This is the state of a store that an earlier release has run without a password.
+    let before = fs::read(path("data/store")).unwrap();
+    is_refused(&["--unset", "password-file"]);
+    assert_eq!(fs::read(path("data/store")).unwrap(), before);
+    starts(&["--unset", "password-file", "--listen", &near]);
 }
 
 /// A short version of `cargo run --release -p tests --bin fuzz -- --frames 10000000`.

@@ -47,6 +47,7 @@ mod report;
 mod wire;
 
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -70,6 +71,7 @@ use crate::client::connection::{AdminConnection, AskError, Credentials};
 use crate::client::waiting::IS_INTERRUPTED;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::options::ConnectArgs;
+use crate::server::Password;
 use crate::store::directory_opener;
 use crate::text;
 
@@ -322,14 +324,18 @@ fn in_process(options: &BenchOptions) -> Result<BenchReport, BenchError> {
     let environment = Environment::read(&options.data);
     let floor = floor(&options.data)?;
     let stores = u64::from(options.stores);
+    // This keeps other accounts out, even where the system can't tell them apart. The standard
+    // library has no random numbers, but `RandomState` is seeded with some.
+    let password = RandomState::new().hash_one(0).to_string();
     let cluster = LocalCluster::start(&options.data, stores, options.sync, |store| {
+        store.server.password = Some(Password::new(&password));
         if options.sync == Sync::Always {
             store.db.open_disk = directory_opener(route);
         }
     })?;
     let route = cluster.leader().write_route().unwrap_or(route);
     let address = [cluster.address()];
-    let credentials = &Credentials::default();
+    let credentials = &Credentials::with_password(password.into_bytes());
     let mut connect = |clients| -> Result<Box<dyn Port + '_>, BenchError> {
         match options.workload {
             Workload::Commit => Ok(Box::new(Direct::new(&cluster, regions.is_some()))),

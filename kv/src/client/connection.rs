@@ -36,6 +36,10 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
+    pub(crate) fn with_password(password: Vec<u8>) -> Credentials {
+        Credentials { password: Some(password), ..Credentials::default() }
+    }
+
     /// Reads the files that the command line names.
     pub(crate) fn read(args: &ConnectArgs) -> Result<Credentials, AskError> {
         let read = |path: &PathBuf| {

@@ -113,7 +113,7 @@ impl<S: State> ReplicaBuilder<S> {
                 }
                 check_support().map_err(|why| {
                     ReplicaOpenError::Invalid(format!(
-                        "{why}. Allow that, or call `.tls(dir)` or `.no_tls()`"
+                        "{why}. Call `.tls(dir)`, or `.no_tls()` if you trust all accounts of this machine"
                     ))
                 })?;
             }

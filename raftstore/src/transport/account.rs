@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
+use rustix::io::Errno;
 use rustix::process::geteuid;
 
 use crate::platform;
@@ -53,11 +54,13 @@ pub fn check_support() -> io::Result<()> {
         Ok(Owner::Own) if !is_like_unmapped() => return Ok(()),
         Ok(Owner::Own) => "in this user namespace, the others look like `nobody` too".to_owned(),
         Ok(_) => "the system doesn't say".to_owned(),
-        Err(error) => error.to_string(),
+        // A system that lacks the feature has another error, and no setting helps there.
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            format!("{error}. If a service's RestrictAddressFamilies forbids AF_NETLINK, allow it")
+        }
+        Err(error) => format!("this system has no sock_diag for AF_NETLINK: {error}"),
     };
-    let why = format!(
-        "cannot tell which account a connection comes from, which needs AF_NETLINK: {cause}"
-    );
+    let why = format!("cannot tell which account a connection comes from: {cause}");
     Err(io::Error::new(io::ErrorKind::Unsupported, why))
 }
 

@@ -214,6 +214,57 @@ fn without_a_choice_about_tls_stores_of_two_accounts_refuse_each_other() {
         .unwrap();
 }
 
+/// QEMU's user mode, gVisor and WSL 1 can't answer that question.
+#[test]
+fn the_benchmark_never_asks_who_owns_a_socket() {
+    let trace = |command: &[&str]| {
+        let dir = TempDir::new().unwrap();
+        let mut strace = Command::new("strace");
+        strace.args(["-f", "--seccomp-bpf", "-e", "trace=socket"]).args(command);
+        let output = strace.current_dir(&dir).output().ok()?;
+        Some((output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned()))
+    };
+    if !trace(&["true"]).is_some_and(|(works, _)| works) {
+        return report_missing("strace");
+    }
+
+    let short = ["--clients", "1", "--duration", "0.1", "--warm-up", "0"];
+    let (is_ok, calls) = trace(&[&[PROGRAM, "bench", "put"][..], &short].concat()).unwrap();
+    assert!(is_ok && calls.contains("AF_INET") && !calls.contains("SOCK_DIAG"), "{calls}");
+}
+
+/// In a user namespace without a map, all accounts look alike.
+#[test]
+fn a_cluster_that_cannot_tell_accounts_apart_names_a_remedy_that_works() {
+    if !Command::new("unshare").args(["-U", "true"]).status().is_ok_and(|it| it.success()) {
+        return report_missing("user namespaces");
+    }
+    let machine = Machine::new();
+    let start = |before: &str, after: &str| {
+        let (data, port) = (machine.at("data"), machine.ports.at(0));
+        let data = data.display();
+        let line =
+            format!("{before} exec unshare -U '{PROGRAM}' --data '{data}' --port {port} {after}");
+        fs::write(machine.at("log"), "").unwrap();
+        ChildProcess::start(Path::new("/bin/sh"), &["-c".into(), line], &machine.at("log")).unwrap()
+    };
+
+    let (variables, options) =
+        ("RAFTKV_NO_PASSWORD=true RAFTKV_NO_TLS=true", "--no-password --no-tls");
+    let mut refused = start("", "");
+    let status = wait_for("the refusal", LONG, || refused.ended()).unwrap();
+    let log = machine.log();
+    assert!(status.code() == Some(2) && log.contains(variables) && log.contains(options), "{log}");
+    assert!(!log.contains("RestrictAddressFamilies"), "{log}");
+
+    for (before, after) in [(&*format!("export {variables};"), ""), ("", options)] {
+        let mut cluster = start(before, after);
+        wait_for("the greeting", LONG, || machine.log().find("Ctrl-C stops")).unwrap();
+        cluster.stop().unwrap();
+        fs::remove_dir_all(machine.at("data")).unwrap();
+    }
+}
+
 #[test]
 fn the_image_gives_up_root_once_its_user_can_read_the_remembered_password() {
     let Some(machine) = Machine::with_owner(0) else { return };

@@ -209,6 +209,7 @@ impl RunError {
             | RunError::NewStore(_)
             | RunError::LoneFounder { .. }
             | RunError::Access(_)
+            | RunError::Join(JoinError::OtherAccount { .. })
             | RunError::NoAddress(_)
             | RunError::Saved(_) => true,
             RunError::ClusterPort(error) => error.is_permanent(),

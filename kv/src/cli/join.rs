@@ -23,7 +23,7 @@ use crossbeam::channel::Receiver;
 use raftstore::StoreId;
 use raftstore::disk::{self, DirDisk, Disk, WriteRoute};
 use raftstore::identity::{IdentityError, Phase, StoreFile};
-use raftstore::transport::account::is_loopback;
+use raftstore::transport::account::{Account, is_loopback};
 
 use super::args::{AccessArgs, ServerArgs};
 use super::backup::{BackupError, fetch};
@@ -62,6 +62,13 @@ pub(crate) enum JoinError {
          split the cluster's data, e.g. with `raftkv ctl set region-bytes 16mb`", .needed >> 20, .max >> 20
     )]
     TooSmall { needed: u64, max: u64 },
+    #[error(
+        "this store runs as {own}, but the one at {address} runs as {other}, so they would refuse each other. Start \
+         this one under that account: {}`sudo -u '#{}' raftkv server ...`. To mix accounts, give every store --tls DIR, or \
+         --no-tls if you trust all accounts of this machine",
+        if *own == Account(0) { "leave out `sudo`, or use " } else { "" }, other.0
+    )]
+    OtherAccount { own: Account, other: Account, address: SocketAddr },
 }
 
 /// Joins the cluster of the store at `cluster`, and sets up the data directory.
@@ -109,6 +116,7 @@ pub(super) fn join(
         (None, Some(address)) if !for_others.ip().is_unspecified() => address.clone(),
         _ => SocketAddr::new(ip, for_others.port()).to_string(),
     };
+    check_account(&mut contact, &args.serve.access, signals)?;
     check_memory(&mut contact, args.serve.memory_max(1)?, signals)?;
     let dir = DirDisk::open_with(&args.data, WriteRoute::Written)?;
     let mut record = ask_to_join(&mut contact, &address, start_number(&dir)?, signals)?;
@@ -157,6 +165,37 @@ fn ask(
     signals: &Receiver<ProcessEvent>,
 ) -> Result<Vec<u8>, RunError> {
     patiently("join", signals, is_not_ready, || Ok(contact.ask(|it| it.ask(words))?))
+}
+
+/// Refuses to join stores that couldn't talk to this one. Both ends of a connection check the other's
+/// account, so it doesn't help that one of them trusts root.
+fn check_account(
+    contact: &mut ClusterContact<'_>,
+    access: &AccessArgs,
+    signals: &Receiver<ProcessEvent>,
+) -> Result<(), RunError> {
+    let mut text = |words: &[&str]| {
+        ask(contact, words, signals).map(|reply| String::from_utf8_lossy(&reply).into_owned())
+    };
+    let we_check = access.lacks_tls();
+    let they_check = text(&["INFO", "server"])?.contains("raftkv_private_peer_port:1");
+    if !we_check && !they_check {
+        return Ok(());
+    }
+
+    // The client port may be a proxy's, and any program may have the peer port of a silent store.
+    let stores = text(&["CTL", "STORES"])?;
+    let running = stores.lines().filter(|line| !line.contains("state=silent"));
+    let names =
+        running.flat_map(str::split_whitespace).filter_map(|it| it.strip_prefix("address="));
+    let own = Account::own();
+    for address in names.filter_map(|name| name.to_socket_addrs().ok()).flatten() {
+        let Some(other) = Account::listening_at(address) else { continue };
+        if (we_check && !own.trusts(other)) || (they_check && !other.trusts(own)) {
+            return Err(JoinError::OtherAccount { own, other, address }.into());
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to download a first region that this store can't hold. A full store with the same limit may

@@ -67,7 +67,7 @@ impl<S: State> ReplicaBuilder<S> {
     /// that [`tls`](crate::transport::tls) describes. The store remembers this.
     ///
     /// Without this or [`no_tls`](Self::no_tls), a store must listen on loopback, and only talks to
-    /// stores of its own account and of root.
+    /// stores of its own account.
     pub fn tls(mut self, dir: impl AsRef<Path>) -> Self {
         self.tcp.tls = Some(Encryption::With(dir.as_ref().to_owned()));
         self

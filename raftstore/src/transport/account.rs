@@ -3,6 +3,7 @@
 //! Such a port would give away what the mode of the data directory protects. So it only serves the
 //! store's own account and root. Linux tells who owns a socket. On macOS, all accounts are served.
 
+use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
@@ -40,10 +41,46 @@ impl Owner {
 
     fn of_socket(local: SocketAddr, remote: Option<SocketAddr>) -> io::Result<Owner> {
         Ok(match platform::socket_owner(local, remote)? {
-            Some(user) if user == 0 || user == geteuid().as_raw() => Owner::Own,
+            Some(user) if Account::own().trusts(Account(user)) => Owner::Own,
             Some(_) => Owner::Other,
             None => Owner::Unknown,
         })
+    }
+}
+
+/// A user of this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Account(pub u32);
+
+impl Account {
+    #[must_use]
+    pub fn own() -> Account {
+        Account(geteuid().as_raw())
+    }
+
+    /// Returns the account that listens at an address on loopback, if the system tells.
+    #[must_use]
+    pub fn listening_at(address: SocketAddr) -> Option<Account> {
+        let owner = is_loopback(address.ip()).then(|| platform::socket_owner(address, None))?;
+        owner.ok().flatten().map(Account)
+    }
+
+    /// Returns whether a port of this account serves `other` without TLS or a password.
+    #[must_use]
+    pub fn trusts(self, other: Account) -> bool {
+        other == self || other == Account(0)
+    }
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let id = self.0.to_string();
+        let entry = users.lines().find(|line| line.split(':').nth(2) == Some(&id));
+        match entry.and_then(|line| line.split(':').next()) {
+            Some(name) => write!(f, "{name} (uid {id})"),
+            None => write!(f, "uid {id}"),
+        }
     }
 }
 

@@ -113,8 +113,8 @@ impl TcpConfig {
 }
 
 /// Why a store refuses a connection without [`TcpConfig::tls`] or [`TcpConfig::no_tls`].
-const OTHER_ACCOUNT: &str = "it belongs to another account or machine. To allow that, start both stores with --tls or \
-    --no-tls, or call `tls` or `no_tls` on their builders";
+const OTHER_ACCOUNT: &str = "it belongs to another account or machine. Run all stores under one account, which `sudo` \
+    changes. Or start both with --tls or --no-tls, or call `tls` or `no_tls` on their builders";
 
 /// How long to wait for connections to close.
 const STOP_GRACE: Duration = Duration::from_millis(200);

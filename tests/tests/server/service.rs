@@ -214,6 +214,40 @@ fn without_a_choice_about_tls_stores_of_two_accounts_refuse_each_other() {
         .unwrap();
 }
 
+#[test]
+fn a_store_only_joins_those_that_its_account_can_talk_to() {
+    let cases = [
+        ((AS_USER, ""), (AS_ROOT, ""), false),
+        ((AS_USER, "--no-tls"), (AS_ROOT, ""), false),
+        ((AS_ROOT, "--no-password"), (AS_USER, ""), false),
+        ((AS_ROOT, "--no-password"), (AS_USER, "--no-tls"), false),
+        ((AS_USER, ""), (AS_USER, ""), true),
+        ((AS_USER, ""), (AS_ROOT, "--no-tls"), true),
+        ((AS_ROOT, "--no-password --no-tls"), (AS_USER, ""), true),
+    ];
+    for ((founder, its_options), (joiner, options), can_join) in cases {
+        let [Some(old), Some(new)] = [USER; 2].map(Machine::with_owner) else { return };
+        let (_founder, mut client) = old.serve(&format!("{founder} {its_options}"));
+        let mut store = new.run(&format!("{joiner} {options} --join {}", old.address(0)));
+
+        if can_join {
+            let serves = || {
+                assert_eq!(store.ended(), None, "{}", new.log());
+                let mut client = RedisClient::open(new.address(0).parse().unwrap(), LONG).ok()?;
+                client.call(&["SET", "k", "v"]).ok()?.is_ok().then_some(())
+            };
+            wait_for("service", LONG, serves).unwrap();
+            continue;
+        }
+        let status = wait_for("the refusal", LONG, || store.ended()).unwrap();
+        let log = new.log();
+        assert_eq!(status.code(), Some(2), "{log}");
+        assert!(log.contains("root (uid 0)") && log.contains(&format!("uid {USER}")), "{log}");
+        assert_eq!(client.ask("CTL STORES").text().lines().count(), 1);
+        assert_eq!(fs::read_dir(new.at("data")).unwrap().count(), 0);
+    }
+}
+
 /// QEMU's user mode, gVisor and WSL 1 can't answer that question.
 #[test]
 fn the_benchmark_never_asks_who_owns_a_socket() {

@@ -131,6 +131,7 @@ fn write_server(line: &mut impl FnMut(&str, &dyn Display), world: &ServerState) 
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     line("redis_version", &REDIS_VERSION);
     line("raftkv_version", &env!("CARGO_PKG_VERSION"));
+    line("raftkv_private_peer_port", &u8::from(world.options.has_private_peer_port));
     line("redis_mode", &"standalone");
     line("os", &format!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     line("arch_bits", &usize::BITS);

@@ -1,6 +1,7 @@
 //! Starts real servers on loopback, and reads their processor time. `benches/peers` includes this file.
 
 use std::error::Error;
+use std::ffi::OsStr;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -80,9 +81,11 @@ impl Drop for Processes {
 /// Returns a command for `raftkv` without the options in the environment, which would change what
 /// is measured.
 pub(crate) fn server_command(program: &Path) -> Command {
+    // A store asks for these on a system that can't tell accounts apart.
+    let is_kept = |name: &OsStr| name == "RAFTKV_NO_PASSWORD" || name == "RAFTKV_NO_TLS";
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"RAFTKV_") {
+        if name.as_encoded_bytes().starts_with(b"RAFTKV_") && !is_kept(&name) {
             command.env_remove(name);
         }
     }

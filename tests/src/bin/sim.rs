@@ -381,7 +381,8 @@ const REGION_KINDS: [&str; 4] =
     ["backup complete", "region merged", "region split", "replica dropped"];
 
 /// The same for the seeds with repairs, which have no other faults.
-const REPAIR_KINDS: [&str; 16] = [
+const REPAIR_KINDS: [&str; 17] = [
+    "tail kept after a missed election",
     "entry of a minority's tail kept",
     "entry of a tail kept",
     "join missed",

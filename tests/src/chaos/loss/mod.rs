@@ -204,9 +204,15 @@ impl LossRun<'_> {
             victims.sort_unstable();
         }
         let others = victims.split_off(count);
+        // A leader that can't be heard either appends entries which the next one replaces.
+        let is_mute = self.run.plan.seed % 3 == 1;
         for other in others {
-            if self.rng.bool() {
-                victims.iter().for_each(|victim| self.sim().world_mut().cut(*victim, other));
+            let is_deaf = self.rng.bool();
+            for victim in victims.iter().copied().filter(|_| is_deaf) {
+                self.sim().world_mut().cut(victim, other);
+                if is_mute {
+                    self.sim().world_mut().cut(other, victim);
+                }
             }
         }
         let lag = [0, 5, 20, 60, 250][self.rng.usize(..5)];
@@ -431,6 +437,7 @@ impl LossRun<'_> {
             if id == RegionId::FIRST { "first region repaired" } else { "other region repaired" },
             1,
         );
+        self.count("tail kept after a missed election", u64::from(has_missed_election));
         // The first region may split again at once.
         if id == RegionId::FIRST && self.sim().forget_undone_splits() > 0 {
             self.count("first split undone", 1);

@@ -70,6 +70,18 @@ impl LogView for CopiedLog {
         self.0.get(range.clone()).map(|_| self.0.slice(range))
     }
 
+    fn after(&self, offset: u64) -> Option<Bytes> {
+        self.bytes(offset..self.len())
+    }
+
+    fn read_ahead(&self, _: Range<u64>) {}
+
+    fn is_unreadable(&self) -> bool {
+        false
+    }
+
+    fn release(&self) {}
+
     fn is_lent(&self) -> bool {
         false
     }

@@ -141,6 +141,10 @@ impl LogView for FileMap {
         Some(Bytes::from_owner(LentBytes { mapping: Arc::clone(&self.0), range }))
     }
 
+    fn after(&self, offset: u64) -> Option<Bytes> {
+        self.bytes(offset..self.len())
+    }
+
     fn read_ahead(&self, range: Range<u64>) {
         let range = range.start as usize..(range.end as usize).min(self.0.map.len());
         if range.len() > SMALL_BYTES_MAX && self.0.is_growing.load(Ordering::Relaxed) {

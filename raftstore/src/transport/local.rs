@@ -127,6 +127,10 @@ impl PacketTransport for LocalTransport {
     }
 
     /// Asks the filters about an empty reply, which is never delivered.
+    fn links(&self) -> Vec<(StoreId, bool)> {
+        Vec::new()
+    }
+
     fn contacts(&self) -> BTreeMap<StoreId, Contact> {
         let (network, me) = (&self.network, self.store);
         let is_open = |from, to| {

@@ -273,3 +273,32 @@ fn no_code_is_unfinished_or_disabled() {
     hits.retain(|hit| !hit.contains(r#"ignore = "long""#));
     assert_none(&hits, "unfinished or switched off");
 }
+
+/// A wrapper that forgets a method with a default still compiles, and hides what the wrapped type does.
+#[test]
+fn traits_that_are_wrapped_have_only_harmless_defaults() {
+    // The first only serves reports, and the second only saves a copy.
+    const HARMLESS: [&str; 2] = ["write_route", "append_with"];
+
+    let mut hits = Vec::new();
+    for (file, names) in [
+        ("raft/src/storage.rs", &["Storage"][..]),
+        ("raftstore/src/disk/mod.rs", &["Disk", "File", "LogFile", "LogView"]),
+        ("raftstore/src/transport/mod.rs", &["PacketTransport"]),
+        ("raftstore/src/transport/own/mod.rs", &["Transport"]),
+    ] {
+        let code = fs::read_to_string(root().join(file)).expect("a source");
+        for name in names {
+            let (_, rest) = code.split_once(&format!("\npub trait {name}")).expect("the trait");
+            let (body, _) = rest.split_once("\n}\n").expect("its end");
+            for method in body.split("\n    fn ").skip(1) {
+                let has_default = method.matches(['{', ';']).next() == Some("{");
+                let method = method.split(['(', '<']).next().unwrap_or_default();
+                if has_default && !HARMLESS.contains(&method) {
+                    hits.push(format!("{file}: {name}::{method}"));
+                }
+            }
+        }
+    }
+    assert_none(&hits, "remove the default");
+}

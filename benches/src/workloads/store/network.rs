@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use raftstore::codec::message::PeerMessage;
-use raftstore::identity::Claim;
+use raftstore::identity::{Claim, Contact};
 use raftstore::transport::local::Network;
 use raftstore::transport::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
 use raftstore::{Region, StoreId};
@@ -66,6 +66,14 @@ impl PacketTransport for DelayedTransport {
 
     fn set_region(&self, region: &Region) {
         self.inner.set_region(region);
+    }
+
+    fn links(&self) -> Vec<(StoreId, bool)> {
+        self.inner.links()
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        self.inner.contacts()
     }
 
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {

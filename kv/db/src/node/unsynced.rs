@@ -71,6 +71,10 @@ impl Disk for UnsyncedDisk {
         self.0.sync_dir()
     }
 
+    fn block_bytes(&self) -> u64 {
+        self.0.block_bytes()
+    }
+
     fn write_route(&self) -> Option<WriteRoute> {
         self.0.write_route()
     }

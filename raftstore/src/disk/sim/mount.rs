@@ -311,6 +311,18 @@ impl LogView for SimLog {
         Some(Bytes::from(out))
     }
 
+    fn after(&self, offset: u64) -> Option<Bytes> {
+        self.bytes(offset..LogView::len(self))
+    }
+
+    fn read_ahead(&self, _: Range<u64>) {}
+
+    fn is_unreadable(&self) -> bool {
+        false
+    }
+
+    fn release(&self) {}
+
     fn is_lent(&self) -> bool {
         false
     }
@@ -352,6 +364,18 @@ impl LogView for FileView {
     fn bytes(&self, range: Range<u64>) -> Option<Bytes> {
         seen(&self.0, &range)
     }
+
+    fn after(&self, offset: u64) -> Option<Bytes> {
+        self.bytes(offset..LogView::len(self))
+    }
+
+    fn read_ahead(&self, _: Range<u64>) {}
+
+    fn is_unreadable(&self) -> bool {
+        false
+    }
+
+    fn release(&self) {}
 
     fn is_lent(&self) -> bool {
         Arc::strong_count(&self.0) > 1

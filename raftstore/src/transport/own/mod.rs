@@ -36,7 +36,7 @@ use crate::identity::Contact;
 use crate::mailbox::{Queue, Woken};
 use crate::platform::boot_time;
 use crate::rate_limit::RateLimit;
-use crate::region::StoreId;
+use crate::region::{Region, StoreId};
 
 /// Moves messages between stores. It may lose, delay, repeat or reorder them.
 ///
@@ -192,6 +192,9 @@ impl PacketTransport for Adapter {
         self.threads.lock().push(retrier);
         Ok(())
     }
+
+    /// The handshake takes the members from the claim.
+    fn set_region(&self, _: &Region) {}
 
     fn links(&self) -> Vec<(StoreId, bool)> {
         self.contacts().into_iter().map(|(store, it)| (store, it == Contact::Full)).collect()

@@ -166,6 +166,10 @@ impl PacketTransport for FilteredTransport {
         self.inner.set_region(region);
     }
 
+    fn links(&self) -> Vec<(StoreId, bool)> {
+        self.inner.links()
+    }
+
     fn contacts(&self) -> BTreeMap<StoreId, Contact> {
         self.inner.contacts()
     }

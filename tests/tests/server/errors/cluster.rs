@@ -13,11 +13,11 @@ use kv::store::{RunningStore, StoreOptions};
 use parking_lot::Mutex;
 use raft::{Body, RoleKind};
 use raftstore::codec::message::PeerMessage;
-use raftstore::identity::{Claim, ClusterId};
+use raftstore::identity::{Claim, ClusterId, Contact};
 use raftstore::store::RegionStatus;
 use raftstore::transport::local::Network;
 use raftstore::transport::{Packet, PacketTransport, Receiver, SendError, SnapshotStream};
-use raftstore::{RegionId, StoreId};
+use raftstore::{Region, RegionId, StoreId};
 use tempfile::TempDir;
 
 pub(crate) fn until<T>(what: &str, is_there: impl FnMut() -> Option<T>) -> T {
@@ -37,6 +37,18 @@ impl PacketTransport for BreakableTransport {
     fn start(&self, claim: Arc<Claim>, receiver: Arc<dyn Receiver>) -> io::Result<()> {
         self.receivers.lock().insert(self.store, Arc::clone(&receiver));
         self.inner.start(claim, receiver)
+    }
+
+    fn set_region(&self, region: &Region) {
+        self.inner.set_region(region);
+    }
+
+    fn links(&self) -> Vec<(StoreId, bool)> {
+        self.inner.links()
+    }
+
+    fn contacts(&self) -> BTreeMap<StoreId, Contact> {
+        self.inner.contacts()
     }
 
     fn send(&self, to: StoreId, packet: Packet) -> Result<(), SendError> {

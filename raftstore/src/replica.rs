@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::builder::LoneStart;
 pub use self::builder::ReplicaBuilder;
 use crate::identity::IdentityError;
 use crate::node::{ClusterWatch, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
@@ -30,11 +31,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// A replica of the state `S`, as run by every store of the cluster.
 ///
-/// [`Replica::open`] creates a cluster together with other stores, and [`Replica::join`] joins an
-/// existing one. All later starts call [`Replica::resume`]. Let an operator choose the first two: a
-/// directory may also be empty because its disk is missing, and a lone founder would then serve a new,
-/// empty cluster. These three need the default feature `tcp`. They are short forms of
-/// [`Replica::builder`].
+/// [`Replica::open`] creates a cluster together with other stores, [`Replica::create`] creates one
+/// alone, and [`Replica::join`] joins an existing one. All later starts call [`Replica::resume`].
+/// These four need the default feature `tcp`. They are short forms of [`Replica::builder`].
 ///
 /// All stores must be running to create a cluster, but from then on, a majority is enough. A
 /// store that returns with an empty or outdated directory has lost acknowledged data. It therefore
@@ -70,9 +69,19 @@ pub enum ReplicaOpenError {
     Node(#[from] NodeStartError),
     #[error(
         "{} does not contain a store. If it had one, mount its disk. For a first start, create a cluster with \
-         `open`, or join one with `join`", .0.display()
+         `open` or `create`, or join one with `join`", .0.display()
     )]
     NoStore(PathBuf),
+    /// `open` has found no store, and would have had to create a cluster alone.
+    #[error(
+        "{} does not contain a store, and the list has no other store that could notice a loss. If this store has run \
+         before, mount its disk, or replace it with `join`. To create a new, empty cluster, call \
+         `Replica::builder({dir:?}).create({store}, {address:?})` once", dir.display()
+    )]
+    LoneFounder { dir: PathBuf, store: StoreId, address: String },
+    /// `create` has found a store.
+    #[error("{} already contains a store. Start it with `resume`, or use an empty directory", .0.display())]
+    Exists(PathBuf),
     #[error("store {0} has no address")]
     NoAddress(StoreId),
     /// An option or an argument makes no sense.
@@ -86,7 +95,8 @@ impl<S: State> Replica<S> {
         ReplicaBuilder::new(dir.as_ref())
     }
 
-    /// Starts a store that can only communicate within the process (for tests).
+    /// Starts a store that can only communicate within the process (for tests). Unlike `open`, this
+    /// also creates a cluster of one store.
     pub fn open_near(
         dir: impl AsRef<Path>,
         id: u64,
@@ -95,7 +105,7 @@ impl<S: State> Replica<S> {
     ) -> Result<Replica<S>, ReplicaOpenError> {
         let network = network.clone();
         let builder = Replica::builder(dir).transport(move |store| network.transport(store));
-        builder.open(id, ids.iter().map(|id| (*id, "")))
+        builder.open_as(LoneStart::Either, id, ids.iter().map(|id| (*id, "")))
     }
 
     /// Replicates a command and returns its result, on any store. As long as the command

@@ -78,7 +78,11 @@ impl Site {
     fn open<const V: u32>(&self, id: u64, count: u64) -> Replica<Words<V>> {
         // A single store can't lose an election, so it needn't wait long for one.
         let election = Duration::from_millis(if count == 1 { 100 } else { 500 });
-        self.store(id).election_timeout(election).open(id, founders(count)).expect("it opens")
+        let builder = self.store(id).election_timeout(election);
+        let creates = count == 1 && !self.dir.path().join(id.to_string()).exists();
+        let started =
+            if creates { builder.create(id, "") } else { builder.open(id, founders(count)) };
+        started.expect("it opens")
     }
 
     /// Founds a cluster, and waits until all stores have seen the version that a repair needs.
@@ -159,7 +163,7 @@ fn a_read_that_waits_for_its_own_store_is_told_so_but_may_call_another() {
 fn an_error_of_load_names_the_step_and_the_file() {
     let site = Site::new();
     let state = Words::<0> { words: ["unloadable".to_owned()].into(), durable_index: 0 };
-    drop(site.store(1).state(state).open(1, founders(1)).expect("it saves the state"));
+    drop(site.store(1).state(state).create(1, "").expect("it saves the state"));
     let why = "`load` has failed on the file `state` in the data directory: too short";
     fails(site.store::<0>(1).resume(), why);
 }
@@ -169,7 +173,7 @@ fn the_warning_names_a_slow_machine() {
     warnings();
     let site = Site::new();
     let builder = site.store(77).election_timeout(Duration::from_millis(200));
-    let replica = builder.open(77, [(77, "")]).expect("it opens");
+    let replica = builder.create(77, "").expect("it opens");
     let _stalled = stall(&replica);
     until(|| warnings().contains("store 77: the state machine has been busy for 200ms"));
 }
@@ -279,15 +283,36 @@ fn the_state_that_a_founder_brings_is_saved_once() {
     let words =
         |store: &Replica<Words>| store.read(|it| Vec::from_iter(it.words.clone()).join(" "));
 
-    fails(with(1, "unsavable").open(1, founders(1)), "not now");
+    fails(with(1, "unsavable").create(1, ""), "not now");
+    fails(site.store::<0>(1).open(1, founders(1)), "does not contain a store");
     fails(site.store::<0>(1).resume(), "does not contain a store");
-    drop(with(1, "brought").open(1, founders(1)).expect("it opens"));
+    drop(with(1, "brought").create(1, "").expect("it opens"));
     with(1, "other").open(1, founders(1)).expect("it opens").propose("later").expect("it leads");
 
     let one = site.store(1).resume().expect("it opens");
     let two = with(2, "other").join(&one.admit("two", None).expect("it leads")).expect("it joins");
     assert_eq!(words(&one).as_deref(), Ok("brought later"));
     assert_eq!(words(&two).as_deref(), Ok("brought later"));
+}
+
+#[test]
+fn only_create_makes_a_lone_founder_and_only_once() {
+    let site = Site::new();
+    let [dir, volume] = ["1", "volume"].map(|name| site.dir.path().join(name));
+    let open = || site.store::<0>(1).open(1, [(1, "one")]);
+    site.store::<0>(1).create(1, "one").expect("it is new").propose("kept").expect("it leads");
+    fails(site.store::<0>(1).create(1, "one"), "already contains a store");
+
+    std::fs::rename(&dir, &volume).expect("it is not in use");
+    fails(open(), &format!("`Replica::builder({dir:?}).create(1, \"one\")`"));
+    fails(site.store::<0>(1).resume(), "does not contain a store");
+    assert!(!dir.exists());
+    std::fs::create_dir(&dir).expect("a mount point");
+    fails(open(), "mount its disk");
+
+    // This only works if the mount point is still empty.
+    std::fs::rename(&volume, &dir).expect("nothing was written");
+    assert_eq!(open().expect("it restarts").read(|it| it.words.contains("kept")), Ok(true));
 }
 
 #[test]
@@ -430,7 +455,7 @@ fn lists_and_addresses_that_the_server_refuses_are_refused() {
     );
     assert!(!dir.path().join("1").exists());
 
-    let one = store().open(1, [(1, "127.0.0.1:1")]).expect("it opens");
+    let one = store().create(1, "127.0.0.1:1").expect("it opens");
     fails(one.admit("https://127.0.0.1:2", Some(1)), "HOST:PORT");
     assert!(matches!(&one.stores()[..], [only] if !only.is_leaving));
 }
@@ -440,10 +465,10 @@ fn lists_and_addresses_that_the_server_refuses_are_refused() {
 fn a_store_that_other_machines_can_reach_needs_a_choice_about_tls_and_remembers_it() {
     let dir = TempDir::new().expect("a directory");
     let store = || Replica::<Words>::builder(&dir).listen("0.0.0.0:0");
-    fails(store().open(1, [(1, "127.0.0.1:1")]), "Call `.tls(dir)`");
+    fails(store().create(1, "127.0.0.1:1"), "Call `.tls(dir)`");
     assert_eq!(std::fs::read_dir(&dir).expect("it exists").count(), 0);
 
-    drop(store().no_tls().open(1, [(1, "127.0.0.1:1")]).expect("it opens"));
+    drop(store().no_tls().create(1, "127.0.0.1:1").expect("it opens"));
     fails(store().tls("no such directory").resume(), "no such directory");
     drop(store().resume().expect("the last start that succeeded had `no_tls`"));
 
@@ -470,8 +495,8 @@ fn options_that_make_no_sense_are_refused() {
     fails(store().tls("tls").resume(), "can't be combined");
 
     let used = || Words { durable_index: 1, ..Words::default() };
-    fails(store().state(used()).open(1, founders(1)), "doesn't belong to this directory");
-    let ticket = site.open::<0>(1, 1).admit("two", None).expect("it leads");
+    fails(store().state(used()).create(1, ""), "doesn't belong to this directory");
+    let ticket = store().create(1, "").expect("it opens").admit("two", None).expect("it leads");
     fails(site.store(2).state(used()).join(&ticket), "must be empty");
 }
 
@@ -492,7 +517,9 @@ fn a_waker_may_drop_the_replica_on_the_threads_that_answer_or_time_out() {
     for (count, timeout) in [(1, 60_000), (3, 200)] {
         let site = Site::new();
         let builder = site.store(1).request_timeout(Duration::from_millis(timeout));
-        let replica = builder.open(1, founders(count)).expect("it opens");
+        let replica =
+            if count == 1 { builder.create(1, "") } else { builder.open(1, founders(count)) };
+        let replica = replica.expect("it opens");
         let stalled = (count == 1).then(|| stall(&replica));
         let (node, mut future) = (replica.node().clone(), replica.propose_async(""));
 

@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let store = |id| builder(dir.path(), id, network.clone());
 
     for start in 1..=3 {
-        let one = store(1)?.open(1, [(1, "one")])?;
+        let one = if start == 1 { store(1)?.create(1, "one")? } else { store(1)?.resume()? };
         for _ in 0..5 {
             one.propose("a row")?;
         }

@@ -1,4 +1,4 @@
-//! The options of a [`Replica`], and the three ways to start one.
+//! The options of a [`Replica`], and the four ways to start one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::tcp::TcpOptions;
 use super::{Replica, ReplicaOpenError, note};
 use crate::disk::{self, Disk, WriteRoute};
-use crate::identity::{Claim, ClusterId, StoreFile};
+use crate::identity::{Claim, ClusterId, IDENTITY_FILE, StoreFile};
 use crate::node::{NodeConfig, NodeHandle};
 use crate::region::{ADDRESS_BYTES_MAX, RegionId, StoreId};
 use crate::start::{Directory, begin_after};
@@ -22,9 +22,17 @@ use crate::wal::WalOptions;
 
 type Connect = dyn FnOnce(StoreId) -> Arc<dyn PacketTransport> + Send;
 
+/// What the caller expects of a store that is the only one in its list.
+#[derive(Clone, Copy)]
+pub(super) enum LoneStart {
+    Create,
+    Restart,
+    Either,
+}
+
 /// The options of a [`Replica`], from [`Replica::builder`]. A store only remembers the addresses and
 /// its choice about TLS, so set the others at every start.
-#[must_use = "call `open`, `resume` or `join`"]
+#[must_use = "call `open`, `create`, `resume` or `join`"]
 pub struct ReplicaBuilder<S> {
     pub(super) dir: PathBuf,
     pub(super) addresses: BTreeMap<StoreId, String>,
@@ -104,7 +112,25 @@ impl<S: State> ReplicaBuilder<S> {
 
     /// Like [`Replica::open`], with these options.
     pub fn open<A: Into<String>>(
+        self,
+        id: u64,
+        peers: impl IntoIterator<Item = (u64, A)>,
+    ) -> Result<Replica<S>, ReplicaOpenError> {
+        self.open_as(LoneStart::Restart, id, peers)
+    }
+
+    /// Like [`Replica::create`], with these options.
+    pub fn create(
+        self,
+        id: u64,
+        address: impl Into<String>,
+    ) -> Result<Replica<S>, ReplicaOpenError> {
+        self.open_as(LoneStart::Create, id, [(id, address)])
+    }
+
+    pub(super) fn open_as<A: Into<String>>(
         mut self,
+        lone_start: LoneStart,
         id: u64,
         peers: impl IntoIterator<Item = (u64, A)>,
     ) -> Result<Replica<S>, ReplicaOpenError> {
@@ -115,9 +141,17 @@ impl<S: State> ReplicaBuilder<S> {
             return Err(ReplicaOpenError::NoAddress(store));
         }
         self.add_addresses(peers);
-        let disk = self.open_dir()?;
 
-        let record = StoreFile::read(&*disk)?;
+        let record = self.find_store()?;
+        match (lone_start, record.as_ref().is_some_and(has_started)) {
+            (LoneStart::Restart, false) if listed.len() == 1 => {
+                let address = self.addresses.remove(&store).unwrap_or_default();
+                return Err(ReplicaOpenError::LoneFounder { dir: self.dir, store, address });
+            }
+            (LoneStart::Create, true) => return Err(ReplicaOpenError::Exists(self.dir)),
+            _ => {}
+        }
+
         let cluster = match &record {
             Some(record) if has_started(record) => record.standing.cluster,
             _ if listed.len() > 1 => self.new_cluster(record.as_ref())?,
@@ -126,19 +160,18 @@ impl<S: State> ReplicaBuilder<S> {
         let grown = record.as_ref().filter(|record| are_later_members(record, &listed));
         let founders = grown.map_or(listed, StoreFile::founders);
         self.add_addresses(grown.map(|record| record.addresses.clone()).unwrap_or_default());
-        self.start(disk, record, (store, cluster), &founders)
+        self.start(record, (store, cluster), &founders)
     }
 
     /// Like [`Replica::resume`], with these options.
     pub fn resume(mut self) -> Result<Replica<S>, ReplicaOpenError> {
-        let disk = self.open_dir()?;
         // A founder whose first start has failed may lack the state that it was to bring.
-        let record = StoreFile::read(&*disk)?.filter(has_started);
+        let record = self.find_store()?.filter(has_started);
         let record = record.ok_or_else(|| ReplicaOpenError::NoStore(self.dir.clone()))?;
 
         self.add_addresses(record.addresses.clone());
         let (identity, founders) = ((record.store, record.standing.cluster), record.founders());
-        self.start(disk, Some(record), identity, &founders)
+        self.start(Some(record), identity, &founders)
     }
 
     /// Like [`Replica::join`], with these options.
@@ -149,8 +182,7 @@ impl<S: State> ReplicaBuilder<S> {
             rest.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(cut)?;
         let mut record = StoreFile::of_copy(record)?;
 
-        let disk = self.open_dir()?;
-        if StoreFile::read(&*disk)?.is_some() {
+        if self.find_store()?.is_some() {
             let why = "the directory has a store already";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why).into());
         }
@@ -161,6 +193,7 @@ impl<S: State> ReplicaBuilder<S> {
         self.add_addresses(record.addresses.clone());
         self.choose_tls(record.store, &mut record.note)?;
         let transport = self.connect(record.store)?;
+        let disk = self.open_dir()?;
         disk::replace(&*disk, STATE_FILE, state)?;
         begin_after(&disk, &record, RegionId::FIRST, StateMachine::<S>::check_file(&*disk)?)?;
 
@@ -174,8 +207,9 @@ impl<S: State> ReplicaBuilder<S> {
         self.addresses = known;
     }
 
-    /// Checks the options, and then opens the directory.
-    pub(super) fn open_dir(&self) -> Result<Arc<dyn Disk>, ReplicaOpenError> {
+    /// Checks the options, and returns the record of the store in the directory. It creates nothing,
+    /// since the directory may belong on a disk that isn't mounted yet.
+    pub(super) fn find_store(&self) -> Result<Option<StoreFile>, ReplicaOpenError> {
         let millis = self.election_timeout.as_millis();
         require((100..=60_000).contains(&millis), "the election timeout must be 100 ms to 60 s")?;
         let millis = self.timeout().as_millis();
@@ -191,7 +225,14 @@ impl<S: State> ReplicaBuilder<S> {
             "`tls`, `no_tls` and `listen` can't be combined with `transport`",
         )?;
 
-        Ok(disk::open_dir(&self.dir, WriteRoute::default())?)
+        if !self.dir.join(IDENTITY_FILE).try_exists()? {
+            return Ok(None);
+        }
+        Ok(StoreFile::read(&*disk::open_dir(&self.dir, WriteRoute::Written)?)?)
+    }
+
+    pub(super) fn open_dir(&self) -> io::Result<Arc<dyn Disk>> {
+        disk::open_dir(&self.dir, WriteRoute::default())
     }
 
     fn timeout(&self) -> Duration {
@@ -217,7 +258,6 @@ impl<S: State> ReplicaBuilder<S> {
     /// Starts a founder, or a store that has run before. `record` is what its directory has.
     fn start(
         mut self,
-        disk: Arc<dyn Disk>,
         record: Option<StoreFile>,
         (store, cluster): (StoreId, ClusterId),
         founders: &[StoreId],
@@ -228,6 +268,7 @@ impl<S: State> ReplicaBuilder<S> {
         if is_first {
             note::set(&mut note, note::NO_STATE, self.state.is_none().then_some(""));
         }
+        let disk = self.open_dir()?;
         self.check_later_state(&*disk, &note)?;
 
         let claim = Claim::new(disk, store, cluster, founders)?;

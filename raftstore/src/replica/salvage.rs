@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft::Index;
 
 use super::{ReplicaBuilder, ReplicaOpenError};
-use crate::identity::{self, StoreFile};
+use crate::identity;
 use crate::machine::Machine;
 use crate::region::{Region, RegionId};
 use crate::state::{State, StateMachine, StateOptions};
@@ -23,8 +23,9 @@ impl<S: State> ReplicaBuilder<S> {
     /// may also be ones that never took effect. A [state with its own storage](Self::state) would
     /// keep those, so it is refused until the store has heard that it was given up.
     pub fn salvage(self) -> Result<S, ReplicaOpenError> {
+        let record = self.find_store()?;
+        let record = record.ok_or_else(|| ReplicaOpenError::NoStore(self.dir.clone()))?;
         let disk = self.open_dir()?;
-        let record = StoreFile::read(&*disk)?.ok_or(ReplicaOpenError::NoStore(self.dir))?;
         let _lock = identity::lock(&*disk, record.store)?;
 
         let is_given = self.state.is_some();

@@ -31,6 +31,8 @@ impl<S: State> Replica<S> {
     /// including this one (`peers`). You only need this for the first start or if an address has
     /// changed; otherwise, use [`Replica::resume`].
     ///
+    /// If this store is the only one in the list, it must have run before. See [`Replica::create`].
+    ///
     /// This fails if the list has an id or an address twice, the address is in use, the data is damaged,
     /// or the directory belongs to another store. An address that other machines can reach needs
     /// [`ReplicaBuilder::tls`] or [`ReplicaBuilder::no_tls`].
@@ -42,8 +44,21 @@ impl<S: State> Replica<S> {
         Replica::builder(dir).open(id, peers)
     }
 
-    /// Starts a store that was created with [`Replica::open`] or [`Replica::join`]. If there is
-    /// none in this directory, or `open` has never succeeded, returns [`ReplicaOpenError::NoStore`].
+    /// Creates a cluster whose only founder is this store, and starts it. If the directory has a store
+    /// that has run, returns [`ReplicaOpenError::Exists`].
+    ///
+    /// Call this when an operator asks for it, and never because another call has found no store. A
+    /// directory is also empty while its disk is missing, and no other founder could notice that.
+    pub fn create(
+        dir: impl AsRef<Path>,
+        id: u64,
+        address: impl Into<String>,
+    ) -> Result<Replica<S>, ReplicaOpenError> {
+        Replica::builder(dir).create(id, address)
+    }
+
+    /// Starts a store that has run before. If there is none in this directory, or its first start has
+    /// never succeeded, returns [`ReplicaOpenError::NoStore`].
     pub fn resume(dir: impl AsRef<Path>) -> Result<Replica<S>, ReplicaOpenError> {
         Replica::builder(dir).resume()
     }

@@ -37,10 +37,10 @@ impl State for Text {
 fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
     let [path, trash] = ["data", "trash"].map(|name| dir.path().join(name));
-    let stores = [(1, format!("127.0.0.1:{}", ports.at(0)))];
-    let open = || Replica::<Text>::open(&path, 1, stores.clone()).unwrap();
+    let address = format!("127.0.0.1:{}", ports.at(0));
+    let open = || Replica::<Text>::open(&path, 1, [(1, &address)]).unwrap();
 
-    let replica = open();
+    let replica = Replica::<Text>::builder(&path).create(1, &address).unwrap();
     replica.propose("a").unwrap();
     // Deleting it in place could collide with the files that return.
     fs::rename(&path, &trash).unwrap();
@@ -53,8 +53,8 @@ fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
 #[test]
 fn a_replica_has_no_file_that_log_rotation_would_empty() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
-    let stores = [(1, format!("127.0.0.1:{}", ports.at(0)))];
-    let replica = Replica::<Text>::open(dir.path(), 1, stores).unwrap();
+    let address = format!("127.0.0.1:{}", ports.at(0));
+    let replica = Replica::<Text>::builder(&dir).create(1, address).unwrap();
     replica.propose("a").unwrap();
 
     for file in fs::read_dir(dir.path()).unwrap() {
@@ -143,7 +143,7 @@ fn a_replica_joins_with_tls_from_behind_a_port_mapping_and_moves() {
     };
     let text = |replica: &Replica<Text>| replica.read(|text| text.0.clone()).unwrap();
 
-    let one = store(1).open(1, [(1, address(1))]).unwrap();
+    let one = store(1).create(1, address(1)).unwrap();
     let ticket = one.admit(&map_port(address(2)), None).unwrap();
     assert!(store(2).join(&ticket).is_err_and(|why| why.to_string().contains("cannot listen at")));
     let two = store(2).listen(address(2)).join(&ticket).unwrap();

@@ -14,6 +14,7 @@ set -euo pipefail
 : "${PORT:=31000}"                   # the servers use the six ports after this one
 
 dir=$(mktemp -d) # TMPDIR chooses the disk
+export RAFTKV_ALLOW_MEMORY_FS=1
 pids=()
 trap 'stop; rm -rf "$dir"' EXIT
 

@@ -53,7 +53,7 @@ examples() {
     # The tour of raft's example gets each answer, and ends with a read after a restart.
     [[ $("$target/debug/examples/peer") == *StaleCommand*NotLeader*Unknown*"State({'y': 2})))" ]]
     for id in 1 2 3; do
-        (cd "$dir" && exec "$store" "$id" "127.0.0.1:1720$id" 127.0.0.1:17211 127.0.0.1:17212 127.0.0.1:17213) &
+        (cd "$dir" && RAFTKV_ALLOW_MEMORY_FS=1 exec "$store" "$id" "127.0.0.1:1720$id" 127.0.0.1:17211 127.0.0.1:17212 127.0.0.1:17213) &
         pids+=($!)
     done
     for _ in $(seq 100); do
@@ -85,7 +85,7 @@ releases() {
     build_release
     build_examples
     for release in 5934fe6 182da50 aae9b13 97356ae 1da3a04 42b66ea e217fef 3042fba 7845498 5b0f033 5034f54 e1c60e6; do
-        RAFTKV=$target/release/raftkv RAFTKV_STORE_EXAMPLE=$target/debug/examples/store ../shared/releases/check.py $release
+        RAFTKV_ALLOW_MEMORY_FS=1 RAFTKV=$target/release/raftkv RAFTKV_STORE_EXAMPLE=$target/debug/examples/store ../shared/releases/check.py $release
     done
 }
 

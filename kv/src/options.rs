@@ -17,6 +17,9 @@ pub struct ConnectArgs {
     pub tls: Option<PathBuf>,
 }
 
+pub(crate) const ALLOW_MEMORY_FS_HELP: &str = "Create the store even on a file system in memory, such as tmpfs, \
+    where a restart of the machine loses all data";
+
 pub(crate) const WAL_HELP: &str = "How the Raft log is written: mapped (through a memory mapping), direct \
     (bypassing the page cache) or written (with ordinary writes). The file format is the same, so you can \
     switch at any restart [default: mapped]";

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use self::builder::LoneStart;
 pub use self::builder::ReplicaBuilder;
+use crate::disk::{ALLOW_MEMORY_FS, InMemory};
 use crate::identity::IdentityError;
 use crate::node::{ClusterWatch, NodeError, NodeHandle, NodeStartError, StoreStatus, Ticker};
 use crate::region::{RegionId, StoreId};
@@ -82,6 +83,10 @@ pub enum ReplicaOpenError {
     /// `create` has found a store.
     #[error("{} already contains a store. Start it with `resume`, or use an empty directory", .0.display())]
     Exists(PathBuf),
+    #[error(
+        "{0}. If the data may be lost, call `.allow_memory_fs()` on `Replica::builder`, or set {ALLOW_MEMORY_FS}=1"
+    )]
+    InMemory(InMemory),
     #[error("store {0} has no address")]
     NoAddress(StoreId),
     /// An option or an argument makes no sense.

@@ -442,7 +442,8 @@ fn a_stop_ends_the_wait_for_a_removal_with_an_unknown_outcome() {
 #[cfg(feature = "tcp")]
 fn lists_and_addresses_that_the_server_refuses_are_refused() {
     let dir = TempDir::new().expect("a directory");
-    let store = || Replica::<Words>::builder(dir.path().join("1")).listen("127.0.0.1:0");
+    let store =
+        || Replica::<Words>::builder(dir.path().join("1")).listen("127.0.0.1:0").allow_memory_fs();
     let open = |second| store().open(1, [(1, "127.0.0.1:1"), second]);
     fails(open((1, "127.0.0.1:2")), "store 1 is listed twice");
     fails(open((2, "127.0.0.1:1")), "the address 127.0.0.1:1 is listed twice");
@@ -464,7 +465,7 @@ fn lists_and_addresses_that_the_server_refuses_are_refused() {
 #[cfg(feature = "tcp")]
 fn a_store_that_other_machines_can_reach_needs_a_choice_about_tls_and_remembers_it() {
     let dir = TempDir::new().expect("a directory");
-    let store = || Replica::<Words>::builder(&dir).listen("0.0.0.0:0");
+    let store = || Replica::<Words>::builder(&dir).listen("0.0.0.0:0").allow_memory_fs();
     fails(store().create(1, "127.0.0.1:1"), "Call `.tls(dir)`");
     assert_eq!(std::fs::read_dir(&dir).expect("it exists").count(), 0);
 

@@ -40,7 +40,9 @@ impl State for Text {
 }
 
 fn builder(dir: &TempDir, id: u64) -> ReplicaBuilder<Text> {
-    Replica::builder(dir.path().join(id.to_string())).request_timeout(Duration::from_secs(60))
+    Replica::builder(dir.path().join(id.to_string()))
+        .request_timeout(Duration::from_secs(60))
+        .allow_memory_fs()
 }
 
 #[test]

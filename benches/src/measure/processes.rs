@@ -89,6 +89,8 @@ pub(crate) fn server_command(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    // The results say so if the data was in memory.
+    command.env("RAFTKV_ALLOW_MEMORY_FS", "1");
     command
 }
 

@@ -95,6 +95,9 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
         options.server = server.clone();
         options.db.open_disk = directory_opener(serve.wal.unwrap_or_default());
+        // This command is for a quick look, so it starts anywhere.
+        options.db.founds_alone = true;
+        options.db.node.allow_memory_fs = true;
         options.db.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
         let transport = doors.transport(store, network.transport(store), serve.access.no_tls)?;

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raftstore::disk::{DirDisk, Disk as _, LockError, WriteRoute};
+use raftstore::disk::{self, ALLOW_MEMORY_FS, DirDisk, Disk as _, InMemory, LockError, WriteRoute};
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
 use raftstore::wal::{Inspection, WalError, segment_id};
 
@@ -42,6 +42,8 @@ pub(crate) enum DirectoryError {
         if found == IDENTITY_FILE { "It belongs to a single store, so use `raftkv server`" } else { "Use an empty directory" }
     )]
     NotOfCluster { path: PathBuf, found: String },
+    #[error("{0}. If the data may be lost, add --allow-memory-fs, or set {ALLOW_MEMORY_FS}=1")]
+    InMemory(InMemory),
     #[error("{} is in use by {owner}. Stop it first, or use another directory", path.display())]
     InUse { path: PathBuf, owner: String },
     #[error("{}: {source}", path.display())]
@@ -68,6 +70,11 @@ pub(crate) fn check_store(path: &Path) -> Result<(), DirectoryError> {
 pub(crate) fn check_new(path: &Path) -> Result<(), DirectoryError> {
     let foreign = foreign(names(path)?);
     foreign.map_or(Ok(()), |found| Err(DirectoryError::NotEmpty { path: path.to_owned(), found }))
+}
+
+/// Checks that a store which is created here would survive a restart of the machine.
+pub(super) fn check_lasting(path: &Path, allow_memory_fs: bool) -> Result<(), DirectoryError> {
+    disk::check_lasting(path, allow_memory_fs).map_err(DirectoryError::InMemory)
 }
 
 /// Returns advice for a log that can't be read, if its directory is a mix of two copies.

@@ -6,10 +6,11 @@
 use std::path::PathBuf;
 
 use raftstore::StoreId;
+use raftstore::disk::ALLOW_MEMORY_FS;
 use raftstore::identity::{ClusterId, StoreFile};
 
 use super::args::{AccessArgs, ServerArgs, own_address};
-use super::directory::check_new;
+use super::directory::{check_lasting, check_new};
 use super::error::RunError;
 use super::output::say;
 use super::peers::Peers;
@@ -44,6 +45,8 @@ pub struct FounderArgs {
     /// Arbitrary number that tells clusters apart. Must be the same for all stores
     #[arg(long, value_name = "N")]
     pub cluster_id: Option<u64>,
+    #[arg(long, env = ALLOW_MEMORY_FS, help = options::ALLOW_MEMORY_FS_HELP)]
+    pub allow_memory_fs: bool,
     #[command(flatten)]
     pub access: AccessArgs,
 }
@@ -65,6 +68,7 @@ impl FounderArgs {
 pub(super) fn run(args: &FounderArgs) -> Result<(), RunError> {
     let FounderArgs { data, id, peers, .. } = args;
     check_new(data)?;
+    check_lasting(data, args.allow_memory_fs)?;
     let dir = Stopped::open(data)?;
     // A store may have come and gone before we got the lock.
     check_new(data)?;
@@ -89,6 +93,7 @@ pub(super) fn advice(args: &ServerArgs, membership: &Membership) -> RunError {
     let Membership { store, peers, .. } = membership;
     let quoted = |word: &str| shlex::try_quote(word).map_or(word.to_owned(), String::from);
     let cluster = args.cluster_id.map(|id| format!(" --cluster-id {id}")).unwrap_or_default();
-    let options = format!("--id {store} --peers {}{cluster}", quoted(&peers.to_string()));
+    let memory = if args.allow_memory_fs { " --allow-memory-fs" } else { "" };
+    let options = format!("--id {store} --peers {}{cluster}{memory}", quoted(&peers.to_string()));
     RunError::LoneFounder { data: quoted(&args.data.to_string_lossy()), options }
 }

@@ -36,7 +36,7 @@ use kv_db::persist::checkpoint::WriteError;
 use kv_db::persist::snapshot::load_backup;
 use kv_db::salvage::replay::READ_BYTES;
 use raft::{Index, LogId};
-use raftstore::disk::{DirDisk, Disk, Lock, LockError, WriteRoute};
+use raftstore::disk::{ALLOW_MEMORY_FS, DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::Halt;
 use raftstore::transport::account::is_loopback;
@@ -44,7 +44,7 @@ use raftstore::wal::{Inspection, StartVerdict, WalError};
 use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 
 use super::backup::BackupError;
-use super::directory::{DirectoryError, check_new};
+use super::directory::{DirectoryError, check_lasting, check_new};
 use super::init::FounderArgs;
 use super::output::{remark, say};
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
@@ -52,7 +52,7 @@ use super::saved::SavedSettings;
 use super::wal;
 use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
-use crate::options::comes_with_volume;
+use crate::options::{self, comes_with_volume};
 use crate::store::{KvStartError, take_over};
 
 /// A directory that was recovered before may have its former `store` file under this name, which looks
@@ -88,6 +88,8 @@ pub struct RecoverArgs {
     /// Write the backup even if it may lack some data
     #[arg(long, requires = "backup")]
     pub accept_loss: bool,
+    #[arg(long, env = ALLOW_MEMORY_FS, help = options::ALLOW_MEMORY_FS_HELP)]
+    pub allow_memory_fs: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -226,6 +228,7 @@ impl<'a> Stopped<'a> {
 pub(super) fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let RestoreArgs { file, store: store @ FounderArgs { data, id, peers, .. } } = args;
     check_new(data)?;
+    check_lasting(data, store.allow_memory_fs)?;
     let state = load(file, data)?;
     if state.has_ledger() {
         return Err(RestoreError::OnlyFirstRegion(file.clone()));
@@ -329,6 +332,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     if !path.join(IDENTITY_FILE).is_file() {
         return Err(RestoreError::NoStore(path.clone()));
     }
+    check_lasting(path, args.allow_memory_fs)?;
     let dir = Stopped::open(path)?;
     let record = StoreFile::read(&*dir.disk).map_err(|e| dir.identity(e))?;
     let record = record.ok_or_else(|| RestoreError::NoStore(path.clone()))?;

@@ -16,7 +16,7 @@ use super::error::RunError;
 use super::variables::flag;
 use crate::text::one_line;
 
-/// All options of `server` and `cluster`, except those that say which store this is.
+/// All options of `server` and `cluster`, except those that say which store this is, or that only create it.
 pub(super) const REMEMBERED: [&str; 18] = [
     "listen",
     "listen-peers",
@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn every_option_is_remembered_or_names_the_store() {
-        let naming = ["data", "id", "peers", "join", "cluster-id", "stores", "unset"];
+        let naming =
+            ["data", "id", "peers", "join", "cluster-id", "stores", "unset", "allow-memory-fs"];
         for name in ["server", "cluster"] {
             for arg in program().find_subcommand(name).unwrap().get_arguments() {
                 let long = arg.get_long().unwrap();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Lock;
+use super::file_system::FileSystem;
 use super::held::FileId;
 
 /// One for each [`DirLock`] in this process.
@@ -73,7 +74,11 @@ impl DirLock {
     }
 }
 
-impl Lock for DirLock {}
+impl Lock for DirLock {
+    fn is_on_memory_fs(&self) -> bool {
+        FileSystem::of_file(&self.0).is_ok_and(|it| it == FileSystem::Memory)
+    }
+}
 
 impl Drop for DirLock {
     fn drop(&mut self) {

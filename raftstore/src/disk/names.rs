@@ -98,7 +98,11 @@ struct KeptFile {
 #[derive(Debug)]
 struct Keeping(Arc<Mutex<Option<Kept>>>);
 
-impl Lock for Keeping {}
+impl Lock for Keeping {
+    fn is_on_memory_fs(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|kept| kept.dir.is_on_memory_fs())
+    }
+}
 
 impl Drop for Keeping {
     fn drop(&mut self) {

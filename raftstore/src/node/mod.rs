@@ -70,6 +70,7 @@ use std::time::Duration;
 
 use raft::ReadMode;
 
+use crate::disk::{ALLOW_MEMORY_FS, allows_memory_fs};
 use crate::identity::{Forgotten, Settings};
 use crate::machine::{Halt, Machine};
 use crate::snapshot::ReceiveError;
@@ -118,6 +119,9 @@ pub struct NodeConfig {
     pub snapshot_bytes_per_second: u64,
     /// How long a shutdown waits for another store to take over.
     pub stop_timeout: Duration,
+    /// Allows the first start of a store on a file system in memory. A store on the in-process
+    /// [`Network`](crate::transport::local::Network) doesn't need this.
+    pub allow_memory_fs: bool,
 }
 
 impl NodeConfig {
@@ -133,6 +137,7 @@ impl NodeConfig {
             round_bytes_max: 16 << 20,
             snapshot_bytes_per_second: 100 << 20,
             stop_timeout: Duration::from_millis(1000),
+            allow_memory_fs: false,
         }
     }
 }
@@ -150,6 +155,11 @@ pub enum NodeStartError {
     Thread(io::Error),
     #[error("the network connections cannot be started: {0}")]
     Transport(io::Error),
+    #[error(
+        "the data directory is on a file system in memory, such as tmpfs, so a restart of the machine would lose all \
+         data. Use a directory on a disk, or set `NodeConfig::allow_memory_fs` or {ALLOW_MEMORY_FS}=1"
+    )]
+    InMemory,
 }
 
 impl From<DirectoryError> for NodeStartError {
@@ -197,13 +207,22 @@ impl From<WalError> for NodeError {
 impl<M: Machine> NodeHandle<M> {
     /// Starts a store in `directory`, with a random [`StoreConfig::seed`]. A new store starts with
     /// a single region. This fails if the log doesn't fit the state machine, or if there are too
-    /// few resources for another thread.
+    /// few resources for another thread. See also [`NodeConfig::allow_memory_fs`].
     pub fn open(
         mut config: NodeConfig,
         machine: M,
         directory: Directory,
         transport: Arc<dyn PacketTransport>,
     ) -> Result<NodeHandle<M>, NodeStartError> {
+        // Callers that know the path check it earlier, with `disk::check_lasting`.
+        let is_exempt = directory.claim().start() != 0 || transport.is_in_process();
+        if !is_exempt
+            && directory.claim().is_on_memory_fs()
+            && !allows_memory_fs(config.allow_memory_fs)
+        {
+            return Err(NodeStartError::InMemory);
+        }
+
         config.store.seed = directory.disk().random();
         let election = config.tick * config.store.election_ticks;
         directory.claim().set_settings(Settings {

@@ -149,8 +149,8 @@ pub(crate) fn unshare(file: &File, len: u64) {
 }
 
 impl FileSystem {
-    pub(crate) fn of(path: &Path) -> io::Result<FileSystem> {
-        Ok(FileSystem::by_number(fstatfs(File::open(path)?)?.f_type as u32))
+    pub(crate) fn of_file(file: &File) -> io::Result<FileSystem> {
+        Ok(FileSystem::by_number(fstatfs(file)?.f_type as u32))
     }
 
     /// The numbers are those of `statfs(2)`, or of the file system's own sources.

@@ -139,8 +139,8 @@ pub(crate) fn evict(_: &File, _: Range<usize>) {}
 pub(crate) fn unshare(_: &File, _: u64) {}
 
 impl FileSystem {
-    pub(crate) fn of(path: &Path) -> io::Result<FileSystem> {
-        let status = fstatfs(File::open(path)?)?;
+    pub(crate) fn of_file(file: &File) -> io::Result<FileSystem> {
+        let status = fstatfs(file)?;
         let name = status.f_fstypename.map(i8::cast_unsigned);
         let name = CStr::from_bytes_until_nul(&name).unwrap_or_default().to_string_lossy();
 

@@ -67,3 +67,10 @@ pub(crate) enum FileSystem {
     #[cfg_attr(target_os = "macos", allow(dead_code, reason = "macOS says which ones are local"))]
     Unknown,
 }
+
+#[cfg(unix)]
+impl FileSystem {
+    pub(crate) fn of(path: &std::path::Path) -> std::io::Result<FileSystem> {
+        FileSystem::of_file(&std::fs::File::open(path)?)
+    }
+}

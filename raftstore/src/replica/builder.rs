@@ -42,6 +42,7 @@ pub struct ReplicaBuilder<S> {
     pub(super) tcp: TcpOptions,
     transport: Option<Box<Connect>>,
     pub(super) is_tcp: bool,
+    allow_memory_fs: bool,
     pub(super) state: Option<S>,
 }
 
@@ -62,6 +63,7 @@ impl<S: State> ReplicaBuilder<S> {
             tcp: TcpOptions::default(),
             transport: None,
             is_tcp: cfg!(feature = "tcp"),
+            allow_memory_fs: false,
             state: None,
         }
     }
@@ -96,6 +98,14 @@ impl<S: State> ReplicaBuilder<S> {
     ) -> Self {
         self.transport = Some(Box::new(|store| connect(store).into_packets()));
         self.is_tcp = false;
+        self
+    }
+
+    /// Allows a new store on a file system in memory, such as tmpfs, where a restart of the machine loses
+    /// all data. The variable `RAFTKV_ALLOW_MEMORY_FS=1` does the same. A store that exists needs
+    /// neither, nor does one on a [`Network`](crate::transport::local::Network).
+    pub fn allow_memory_fs(mut self) -> Self {
+        self.allow_memory_fs = true;
         self
     }
 
@@ -186,6 +196,7 @@ impl<S: State> ReplicaBuilder<S> {
             let why = "the directory has a store already";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why).into());
         }
+        self.check_lasting(record.store)?;
         let is_empty = self.state.get_or_insert_default().durable_index() == 0;
         require(is_empty, "the storage of a state that joins must be empty")?;
 
@@ -231,6 +242,18 @@ impl<S: State> ReplicaBuilder<S> {
         Ok(StoreFile::read(&*disk::open_dir(&self.dir, WriteRoute::Written)?)?)
     }
 
+    /// Checks that a new store may have its data in this directory.
+    fn check_lasting(&mut self, store: StoreId) -> Result<(), ReplicaOpenError> {
+        let Err(refusal) = disk::check_lasting(&self.dir, self.allow_memory_fs) else {
+            return Ok(());
+        };
+        let transport = self.transport.take().map(|connect| connect(store));
+        let transport = transport.filter(|it| it.is_in_process());
+        let transport = transport.ok_or(ReplicaOpenError::InMemory(refusal))?;
+        self.transport = Some(Box::new(|_| transport));
+        Ok(())
+    }
+
     pub(super) fn open_dir(&self) -> io::Result<Arc<dyn Disk>> {
         disk::open_dir(&self.dir, WriteRoute::default())
     }
@@ -263,6 +286,9 @@ impl<S: State> ReplicaBuilder<S> {
         founders: &[StoreId],
     ) -> Result<Replica<S>, ReplicaOpenError> {
         let is_first = !record.as_ref().is_some_and(has_started);
+        if is_first {
+            self.check_lasting(store)?;
+        }
         let mut note = record.map(|record| record.note).unwrap_or_default();
         self.choose_tls(store, &mut note)?;
         if is_first {
@@ -285,7 +311,8 @@ impl<S: State> ReplicaBuilder<S> {
     ) -> Result<Replica<S>, ReplicaOpenError> {
         let timeout = self.timeout();
         let tick = self.election_timeout / StoreConfig::new(config.store).election_ticks;
-        let config = NodeConfig { tick, ..NodeConfig::new(config) };
+        // `check_lasting` has decided that before anything was written.
+        let config = NodeConfig { tick, allow_memory_fs: true, ..NodeConfig::new(config) };
 
         let directory = Directory::open(claim, WalOptions::default())?;
         let log = directory.recovered().groups.get(&RegionId::FIRST);

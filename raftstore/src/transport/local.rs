@@ -163,6 +163,10 @@ impl PacketTransport for LocalTransport {
         Ok(Box::new((stream, sink)))
     }
 
+    fn is_in_process(&self) -> bool {
+        true
+    }
+
     fn stop(&self) {
         self.network.0.write().stores.remove(&self.store);
     }

@@ -68,6 +68,10 @@ impl PacketTransport for MixedTransport {
         self.way(to).snapshot(to, message)
     }
 
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
     fn stop(&self) {
         self.near.stop();
         self.far.stop();

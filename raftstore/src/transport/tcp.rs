@@ -279,6 +279,10 @@ impl PacketTransport for TcpTransport {
         Ok(Box::new(TcpStreamOut::begin(stream, &message)?))
     }
 
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
     fn stop(&self) {
         self.streams.cut();
         self.links.for_each(Link::close);

@@ -51,6 +51,7 @@ fn a_packed_backup_is_not_called_damaged() {
 
             let mut restore = Command::new(PROGRAM);
             restore.args(["restore", input, "new", "--id", "1", "--peers", "1=127.0.0.1:1"]);
+            restore.arg("--allow-memory-fs");
             let output = restore.current_dir(&dir).stdin(pipe).output().unwrap();
             let says = String::from_utf8_lossy(&output.stderr);
             assert!(
@@ -75,7 +76,7 @@ fn a_backup_passes_through_a_pipe() {
         backup.current_dir(&dir).args(["backup", &address.to_string(), out]);
         let mut backup = backup.stdout(Stdio::piped()).spawn().unwrap();
         let mut restore = Command::new(PROGRAM);
-        restore.current_dir(&dir).args(["restore", input, "new", "--id", "1"]);
+        restore.current_dir(&dir).args(["restore", input, "new", "--id", "1", "--allow-memory-fs"]);
         for name in ["--peers", "--listen"] {
             restore.args([name, &option(&stores.args(0), name)]);
         }

@@ -3,10 +3,11 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
 use std::thread;
 
 use harness::processes::{LONG, Ports, wait_for};
-use raftstore::{Replica, ReplicaOpenError, State};
+use raftstore::{Replica, ReplicaBuilder, ReplicaOpenError, State};
 use tempfile::TempDir;
 
 use crate::program::run;
@@ -33,6 +34,11 @@ impl State for Text {
     }
 }
 
+/// Temporary directories may be on a tmpfs.
+fn builder(dir: impl AsRef<Path>) -> ReplicaBuilder<Text> {
+    Replica::builder(dir).allow_memory_fs()
+}
+
 #[test]
 fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
@@ -40,7 +46,7 @@ fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
     let address = format!("127.0.0.1:{}", ports.at(0));
     let open = || Replica::<Text>::open(&path, 1, [(1, &address)]).unwrap();
 
-    let replica = Replica::<Text>::builder(&path).create(1, &address).unwrap();
+    let replica = builder(&path).create(1, &address).unwrap();
     replica.propose("a").unwrap();
     // Deleting it in place could collide with the files that return.
     fs::rename(&path, &trash).unwrap();
@@ -54,7 +60,7 @@ fn a_replica_that_stops_right_after_its_directory_was_deleted_loses_nothing() {
 fn a_replica_has_no_file_that_log_rotation_would_empty() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
     let address = format!("127.0.0.1:{}", ports.at(0));
-    let replica = Replica::<Text>::builder(&dir).create(1, address).unwrap();
+    let replica = builder(&dir).create(1, address).unwrap();
     replica.propose("a").unwrap();
 
     for file in fs::read_dir(dir.path()).unwrap() {
@@ -67,8 +73,7 @@ fn a_replica_whose_disk_is_lost_is_replaced() {
     let (dir, ports) = (TempDir::new().unwrap(), Ports::reserve().unwrap());
     let address = |id: u64| format!("127.0.0.1:{}", ports.at(id as u16));
     let path = |id: u64| dir.path().join(id.to_string());
-    let open =
-        |id| Replica::<Text>::open(path(id), id, [1, 2, 3].map(|id| (id, address(id)))).unwrap();
+    let open = |id| builder(path(id)).open(id, [1, 2, 3].map(|id| (id, address(id)))).unwrap();
     let [one, two, three] = [1, 2, 3].map(open);
     assert_eq!(one.propose("a").unwrap(), 1);
     assert_eq!(two.propose("b").unwrap(), 2);
@@ -93,7 +98,7 @@ fn a_replica_whose_disk_is_lost_is_replaced() {
     assert!(all.iter().zip(1..).all(|(store, id)| store.address == address(id)), "{all:?}");
 
     let ticket = one.admit(&address(3), Some(3)).unwrap();
-    let four = Replica::<Text>::join(path(4), &ticket).unwrap();
+    let four = builder(path(4)).join(&ticket).unwrap();
     assert_eq!((four.id(), four.propose("d").unwrap()), (4, 4));
     assert_eq!(four.read(|text| text.0.clone()).unwrap(), "abcd");
     let again = Replica::<Text>::join(path(4), &ticket);
@@ -138,9 +143,7 @@ fn a_replica_joins_with_tls_from_behind_a_port_mapping_and_moves() {
     let address = |port| format!("127.0.0.1:{}", ports.at(port));
     let tls = dir.path().join("tls");
     assert_eq!(run(&["cert", tls.to_str().unwrap()]).0, 0);
-    let store = |id: u64| {
-        Replica::<Text>::builder(dir.path().join(id.to_string())).tls(&tls).request_timeout(LONG)
-    };
+    let store = |id: u64| builder(dir.path().join(id.to_string())).tls(&tls).request_timeout(LONG);
     let text = |replica: &Replica<Text>| replica.read(|text| text.0.clone()).unwrap();
 
     let one = store(1).create(1, address(1)).unwrap();

@@ -16,6 +16,8 @@ mod load;
 mod locks;
 mod lost_files;
 mod members;
+#[cfg(target_os = "linux")]
+mod memory_fs;
 mod misuse;
 mod nemesis;
 mod program;

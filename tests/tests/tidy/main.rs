@@ -283,7 +283,7 @@ fn traits_that_are_wrapped_have_only_harmless_defaults() {
     let mut hits = Vec::new();
     for (file, names) in [
         ("raft/src/storage.rs", &["Storage"][..]),
-        ("raftstore/src/disk/mod.rs", &["Disk", "File", "LogFile", "LogView"]),
+        ("raftstore/src/disk/mod.rs", &["Disk", "File", "Lock", "LogFile", "LogView"]),
         ("raftstore/src/transport/mod.rs", &["PacketTransport"]),
         ("raftstore/src/transport/own/mod.rs", &["Transport"]),
     ] {

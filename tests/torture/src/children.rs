@@ -121,6 +121,8 @@ impl Children {
         };
 
         let mut command = Command::new(fill(&self.words[0]));
+        // The directory is temporary, so it may be on a tmpfs, where raftkv would create no store.
+        command.env("RAFTKV_ALLOW_MEMORY_FS", "1");
         command.args(self.words[1..].iter().map(fill)).stderr(self.log(node)?);
         match streams {
             Streams::Logged => command.stdin(Stdio::null()).stdout(self.log(node)?),

@@ -92,6 +92,10 @@ impl PacketTransport for DelayedTransport {
         self.inner.snapshot(to, message)
     }
 
+    fn is_in_process(&self) -> bool {
+        self.inner.is_in_process()
+    }
+
     fn stop(&self) {
         self.inner.stop();
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use raftstore::StoreId;
+use raftstore::disk::{ALLOW_MEMORY_FS, InMemory};
 use raftstore::identity::IdentityError;
 use raftstore::node::NodeStartError;
 use raftstore::start;
@@ -34,6 +35,16 @@ pub enum KvStartError {
          `raftkv recover` is put back. A recovery can't be undone", .path.display()
     )]
     OtherFounders { path: PathBuf },
+    #[error(
+        "{0}. If the data may be lost, set `node.allow_memory_fs` in `NodeOptions`, or {ALLOW_MEMORY_FS}=1"
+    )]
+    InMemory(InMemory),
+    #[error(
+        "{} does not contain a store, and there is no other founder that could notice a loss. If this store has run \
+         before, mount its disk. To create a new, empty cluster, set `NodeOptions::founds_alone` for one start",
+        .path.display()
+    )]
+    LoneFounder { path: PathBuf },
 }
 
 impl KvStartError {
@@ -43,6 +54,8 @@ impl KvStartError {
         match self {
             KvStartError::Directory { .. }
             | KvStartError::HalfRecovered { .. }
+            | KvStartError::InMemory(_)
+            | KvStartError::LoneFounder { .. }
             | KvStartError::Server { .. } => false,
             KvStartError::OtherFounders { .. } => true,
             KvStartError::Identity { source, .. } => {

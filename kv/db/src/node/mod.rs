@@ -24,8 +24,8 @@ use std::{fmt, io};
 
 use parking_lot::Mutex;
 use raft::Index;
-use raftstore::disk::Disk;
-use raftstore::identity::{Claim, ClusterId};
+use raftstore::disk::{Disk, check_lasting};
+use raftstore::identity::{Claim, ClusterId, IDENTITY_FILE};
 use raftstore::node::{NodeConfig, NodeError, NodeHandle, Ticker};
 use raftstore::start::Directory;
 use raftstore::store::StoreConfig;
@@ -58,6 +58,9 @@ pub struct NodeOptions {
     pub cluster: ClusterId,
     /// The founding members of the cluster, in ascending order.
     pub members: Vec<StoreId>,
+    /// Lets a single founder create its cluster in an empty directory. Only set this for its first start,
+    /// since a directory is also empty while its disk is missing. A store on the in-process network doesn't need it.
+    pub founds_alone: bool,
     pub data: PathBuf,
     /// Some of these settings get random values on startup.
     pub node: NodeConfig,
@@ -90,6 +93,7 @@ impl NodeOptions {
             store,
             cluster,
             members,
+            founds_alone: false,
             data,
             node: NodeConfig::new(StoreConfig::new(store)),
             wal: WalOptions::default(),
@@ -163,8 +167,15 @@ impl KvNode {
         transport: Arc<dyn PacketTransport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
-        let disk = (options.open_disk)(&options.data)
-            .map_err(|source| KvStartError::Directory { path: options.data.clone(), source })?;
+        let failed = |source| KvStartError::Directory { path: options.data.clone(), source };
+        // This comes before `open_disk`, which creates the directory.
+        if !transport.is_in_process()
+            && matches!(options.data.join(IDENTITY_FILE).try_exists(), Ok(false))
+        {
+            check_lasting(&options.data, options.node.allow_memory_fs)
+                .map_err(KvStartError::InMemory)?;
+        }
+        let disk = (options.open_disk)(&options.data).map_err(failed)?;
         KvNode::start_on(disk, options, transport, prepare)
     }
 
@@ -175,6 +186,9 @@ impl KvNode {
         transport: Arc<dyn PacketTransport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
+        if !transport.is_in_process() {
+            check_lone_founder(&*disk, &options)?;
+        }
         let (directory, mut machine) = open(disk, &options)?;
         prepare(&mut machine);
         let heap = options.heap.clone().unwrap_or_default();
@@ -278,6 +292,20 @@ impl KvNode {
         let outcome = self.node.shutdown();
         drop(ticker);
         outcome
+    }
+}
+
+/// Refuses to create a cluster that the caller may have meant to restart.
+fn check_lone_founder(disk: &dyn Disk, options: &NodeOptions) -> Result<(), KvStartError> {
+    if options.members.len() > 1 || options.founds_alone {
+        return Ok(());
+    }
+
+    let path = options.data.clone();
+    match disk.list() {
+        Ok(names) if names.iter().any(|name| name == IDENTITY_FILE) => Ok(()),
+        Ok(_) => Err(KvStartError::LoneFounder { path }),
+        Err(source) => Err(KvStartError::Directory { path, source }),
     }
 }
 

@@ -169,7 +169,11 @@ impl Disk for Mounted {
 #[derive(Debug)]
 struct SimLock(Mounted, fn(&mut Drive));
 
-impl Lock for SimLock {}
+impl Lock for SimLock {
+    fn is_on_memory_fs(&self) -> bool {
+        false
+    }
+}
 
 impl Drop for SimLock {
     fn drop(&mut self) {

@@ -223,6 +223,10 @@ impl PacketTransport for Adapter {
         transfers::send(self.running.get().ok_or(SendError::Unreachable)?, to, &message)
     }
 
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
     fn stop(&self) {
         self.inputs.close();
         self.greetings.close();

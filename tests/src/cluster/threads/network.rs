@@ -203,6 +203,10 @@ impl PacketTransport for FilteredTransport {
         Ok(Box::new(FilteredStream { transport, to, message, passage, direct, pieces }))
     }
 
+    fn is_in_process(&self) -> bool {
+        self.inner.is_in_process()
+    }
+
     fn stop(&self) {
         self.shared.running.write().remove(&self.from);
         self.inner.stop();

@@ -63,6 +63,10 @@ impl PacketTransport for BreakableTransport {
         self.inner.snapshot(to, message)
     }
 
+    fn is_in_process(&self) -> bool {
+        self.inner.is_in_process()
+    }
+
     fn stop(&self) {
         self.receivers.lock().remove(&self.store);
         self.inner.stop();

@@ -1,7 +1,8 @@
 //! Recovery after the loss of disks, with the same commands as an operator would use.
 
-use std::fs;
+use std::fs::{self, Permissions};
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -23,7 +24,11 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
     wait_for("a write", LONG, set).unwrap();
     let follower = stores.address(2).to_string();
 
+    let partial = format!("{name}.partial");
+    fs::write(&partial, "left over").unwrap();
+    fs::set_permissions(partial, Permissions::from_mode(0o644)).unwrap();
     let says = back_up(stores.address(2), name);
+    assert_eq!(fs::metadata(name).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(says.starts_with(&format!("{name}: 1 keys, ")), "{says}");
     let (code, says) = run(&["backup", &follower, name]);
     assert_eq!((code, names()), (1, 1), "{says}");

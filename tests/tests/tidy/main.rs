@@ -302,3 +302,14 @@ fn traits_that_are_wrapped_have_only_harmless_defaults() {
     }
     assert_none(&hits, "remove the default");
 }
+
+/// A ticket holds the whole state, and these calls would let all accounts read it.
+#[test]
+fn the_examples_for_embedding_create_no_file_with_the_default_mode() {
+    let page = fs::read_to_string(root().join("docs/embedding.md")).expect("a page");
+    assert!(page.contains(".create_new(true).mode(0o600).open(\"ticket\")"));
+
+    let mut examples = sources("raftstore/examples");
+    examples.push(("docs/embedding.md".to_owned(), page));
+    assert_none(&lines_with(&examples, &["fs::write(", "File::create("]), "give the file mode 600");
+}

@@ -11,6 +11,7 @@ use raftstore::disk::{self, ALLOW_MEMORY_FS, DirDisk, Disk as _, InMemory, LockE
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
 use raftstore::wal::{Inspection, WalError, segment_id};
 
+use super::output::quoted;
 use crate::options::comes_with_volume;
 
 /// These are left over from an interrupted start.
@@ -36,6 +37,11 @@ pub(crate) enum DirectoryError {
     OfCluster { path: PathBuf, found: String },
     #[error("{} contains {found:?}. Use an empty directory for a new store", path.display())]
     NotEmpty { path: PathBuf, found: String },
+    #[error(
+        "a store already exists in {0}, and nothing was changed. To start it, run `raftkv server --data {0}`. Use an \
+         empty directory for a new store"
+    )]
+    Exists(String),
     #[error(
         "{} is not the data directory of a cluster: it contains {found:?}. {}",
         path.display(),
@@ -68,8 +74,12 @@ pub(crate) fn check_store(path: &Path) -> Result<(), DirectoryError> {
 
 /// Checks that the directory is empty, for a new store.
 pub(crate) fn check_new(path: &Path) -> Result<(), DirectoryError> {
-    let foreign = foreign(names(path)?);
-    foreign.map_or(Ok(()), |found| Err(DirectoryError::NotEmpty { path: path.to_owned(), found }))
+    let names = names(path)?;
+    if names.iter().any(|name| name == IDENTITY_FILE) && path.join(IDENTITY_FILE).is_file() {
+        return Err(DirectoryError::Exists(quoted(&path.to_string_lossy())));
+    }
+    foreign(names)
+        .map_or(Ok(()), |found| Err(DirectoryError::NotEmpty { path: path.to_owned(), found }))
 }
 
 /// Checks that a store which is created here would survive a restart of the machine.

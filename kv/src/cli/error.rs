@@ -210,7 +210,9 @@ impl RunError {
             | RunError::LoneFounder { .. }
             | RunError::Access(_)
             | RunError::Join(JoinError::OtherAccount { .. })
-            | RunError::Restore(RestoreError::Directory(DirectoryError::InMemory(_)))
+            | RunError::Restore(
+                RestoreError::Packed { .. } | RestoreError::Directory(DirectoryError::InMemory(_)),
+            )
             | RunError::NoAddress(_)
             | RunError::Saved(_) => true,
             RunError::ClusterPort(error) => error.is_permanent(),

@@ -12,7 +12,7 @@ use raftstore::identity::{ClusterId, StoreFile};
 use super::args::{AccessArgs, ServerArgs, own_address};
 use super::directory::{check_lasting, check_new};
 use super::error::RunError;
-use super::output::say;
+use super::output::{quoted, say};
 use super::peers::Peers;
 use super::reconcile::Membership;
 use super::restore::{Stopped, start_command};
@@ -91,7 +91,6 @@ pub(super) fn run(args: &FounderArgs) -> Result<(), RunError> {
 /// Returns the error for a server that would create this cluster, with the command that does.
 pub(super) fn advice(args: &ServerArgs, membership: &Membership) -> RunError {
     let Membership { store, peers, .. } = membership;
-    let quoted = |word: &str| shlex::try_quote(word).map_or(word.to_owned(), String::from);
     let cluster = args.cluster_id.map(|id| format!(" --cluster-id {id}")).unwrap_or_default();
     let memory = if args.allow_memory_fs { " --allow-memory-fs" } else { "" };
     let options = format!("--id {store} --peers {}{cluster}{memory}", quoted(&peers.to_string()));

@@ -119,6 +119,11 @@ pub(super) fn announce(text: &str) -> io::Result<()> {
     Console::start("stdout", io::stdout())?.write_all(printable(text).as_bytes())
 }
 
+/// Quotes a word of a command that the user may copy into a shell.
+pub(super) fn quoted(word: &str) -> String {
+    shlex::try_quote(word).map_or(word.to_owned(), String::from)
+}
+
 #[cfg(test)]
 mod tests {
     use parking_lot::{Condvar, Mutex};

@@ -46,7 +46,8 @@ use raftstore::{Machine, RecoveredRegion, Region, RegionId, StoreId};
 use super::backup::BackupError;
 use super::directory::{DirectoryError, check_lasting, check_new};
 use super::init::FounderArgs;
-use super::output::{remark, say};
+use super::output::{quoted, remark, say};
+use super::packing::Packing;
 use super::reconcile::{GENERATED_ID_MIN, REPAIRED};
 use super::saved::SavedSettings;
 use super::wal;
@@ -132,6 +133,11 @@ pub(crate) enum RestoreError {
         "{0} does not begin like a backup. If it is compressed or encrypted, unpack it first, e.g. with `zcat FILE | raftkv restore - ...`"
     )]
     NoBackup(String),
+    #[error(
+        "{name} is {}. Unpack the backup into this command, with the same directory and options: {} {file} | raftkv restore - ...",
+        packing.what, packing.unpack
+    )]
+    Packed { name: String, file: String, packing: Packing },
     #[error(transparent)]
     Start(#[from] KvStartError),
     #[error(transparent)]
@@ -296,10 +302,18 @@ fn load(file: &Path, data: &Path) -> Result<RegionSnapshot, RestoreError> {
     let failed = |source| BlockError::Io { file: name.clone(), source };
     let input = open_backup(file, data).map_err(failed)?;
     let is_empty = input.metadata().map_err(failed)?.len() == 0;
+    // A backup's own data may look like a signature, so this only counts if the file begins like none.
+    let packing = Packing::of(&input);
+    let file = if file != "-" && file.is_file() { quoted(&name) } else { "FILE".to_owned() };
 
-    load_backup(Box::new(input), name).map_err(|error| match error {
-        BlockError::Damaged { file, offset: 0, .. } if !is_empty => RestoreError::NoBackup(file),
-        error => error.into(),
+    load_backup(Box::new(input), name).map_err(|error| match (error, packing) {
+        (BlockError::Damaged { file: name, offset: 0, .. }, Some(packing)) => {
+            RestoreError::Packed { name, file, packing }
+        }
+        (BlockError::Damaged { file: name, offset: 0, .. }, None) if !is_empty => {
+            RestoreError::NoBackup(name)
+        }
+        (error, _) => error.into(),
     })
 }
 

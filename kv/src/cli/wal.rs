@@ -32,6 +32,7 @@ use raftstore::wal::{
 use serde_json::{Value, json};
 
 use super::directory::mixed_advice;
+use super::packing::Packing;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum WalAction {
@@ -88,7 +89,7 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
     let (path, mut out) = (&args.data, LinePrinter { json: args.json, out });
     let io = |error| Unread::Io(path.clone(), error);
     if !path.is_dir() {
-        return Err(Unread::NoStore(path.clone(), String::new()));
+        return Err(Unread::NoStore(path.clone(), hint(path)));
     }
     let disk = DirDisk::open_with(path, WriteRoute::Written).map_err(io)?;
     let _lock = disk.lock_to_read().map_err(|error| match error {
@@ -129,8 +130,16 @@ fn show(args: &WalArgs, out: &mut dyn Write) -> Result<u8, Unread> {
     Ok(if verdict.is_ok() { 0 } else { 3 })
 }
 
-/// Lists the stores if this is the directory of a cluster.
+/// Lists the stores if this is the directory of a cluster, or says how a file is packed.
 pub(super) fn hint(path: &Path) -> String {
+    // Opening a named pipe would block.
+    let file = path.is_file().then(|| std::fs::File::open(path).ok()).flatten();
+    if let Some(Packing { what, .. }) = file.as_ref().and_then(Packing::of) {
+        return format!(
+            ". It is {what}, so unpack it first. If it holds a backup, use `raftkv restore`"
+        );
+    }
+
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let stores = entries.filter(|entry| entry.path().join("store").is_file());
     let mut stores: Vec<String> = stores.map(|entry| entry.path().display().to_string()).collect();

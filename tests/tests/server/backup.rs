@@ -45,7 +45,16 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
 #[test]
 fn a_packed_backup_is_not_called_damaged() {
     let dir = TempDir::new().unwrap();
-    for start in [&b"\x1f\x8b\x08"[..], b"Salted__"] {
+    let tar = [&b"BZh.backup"[..], &[0; 247], b"ustar"].concat();
+    for (start, code, what) in [
+        (&b"\x1f\x8b\x08"[..], 2, "is compressed with gzip"),
+        (b"\x28\xb5\x2f\xfd", 2, "is compressed with zstd"),
+        (b"PK\x03\x04", 2, "is a zip archive"),
+        (&tar, 2, "is a tar archive"),
+        (b"Salted__", 2, "is encrypted with OpenSSL"),
+        // This could be a backup whose first bytes are damaged.
+        (b"unknown", 3, "compressed or encrypted"),
+    ] {
         let content = [start, &[7; 100]].concat();
         fs::write(dir.path().join("file"), &content).unwrap();
 
@@ -59,12 +68,15 @@ fn a_packed_backup_is_not_called_damaged() {
             restore.arg("--allow-memory-fs");
             let output = restore.current_dir(&dir).stdin(pipe).output().unwrap();
             let says = String::from_utf8_lossy(&output.stderr);
-            assert!(
-                says.contains("compressed or encrypted") && !says.contains("damaged"),
-                "{says}"
-            );
-            assert_eq!(output.status.code(), Some(3));
+            assert!(says.contains(what) && !says.contains("damaged"), "{says}");
+            assert_eq!(output.status.code(), Some(code));
             assert!(!dir.path().join("new").exists());
+        }
+
+        let file = dir.path().join("file");
+        for command in [&["recover"][..], &["wal", "verify"]] {
+            let (_, says) = run(&[command, &[file.to_str().unwrap()]].concat());
+            assert_eq!(says.contains(what), code == 2, "{says}");
         }
     }
 }

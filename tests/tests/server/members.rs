@@ -111,7 +111,7 @@ fn m12_a_founder_that_lost_its_disk_does_not_start_again() {
     let init = [vec!["init".to_owned()], shlex::split(init).unwrap()].concat();
     assert_eq!(run(&init).0, 0);
     let (code, says) = run(&init);
-    assert!(code == 2 && says.contains("Use an empty directory"), "{says}");
+    assert!(code == 2 && says.contains("a store already exists in "), "{says}");
     let (code, says) = run(&args);
     assert!(code == 3 && says.contains("a different data directory of this store"), "{says}");
     let (code, says) = run(&args);

@@ -102,7 +102,7 @@ pub(super) fn join(
         // The password and the data would cross the network too. A name may only resolve after a while.
         let nearest =
             cluster.to_socket_addrs().into_iter().flatten().max_by_key(|at| is_loopback(at.ip()));
-        args.serve.access.check_exposure(nearest.filter(|_| args.listen.is_none()), nearest)?;
+        args.serve.access.check_exposure([], nearest)?;
         Ok(contact.ask(|connection| Ok(connection.local_ip())).map_err(JoinError::from)?)
     };
     let ip = patiently("join", signals, is_passing, local_ip)?;

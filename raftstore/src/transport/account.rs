@@ -95,7 +95,7 @@ pub fn check_support() -> io::Result<()> {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
             format!("{error}. If a service's RestrictAddressFamilies forbids AF_NETLINK, allow it")
         }
-        Err(error) => format!("this system has no sock_diag for AF_NETLINK: {error}"),
+        Err(error) => format!("sock_diag for AF_NETLINK is not available: {error}"),
     };
     let why = format!("cannot tell which account a connection comes from: {cause}");
     Err(io::Error::new(io::ErrorKind::Unsupported, why))

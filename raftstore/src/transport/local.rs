@@ -126,11 +126,11 @@ impl PacketTransport for LocalTransport {
         }
     }
 
-    /// Asks the filters about an empty reply, which is never delivered.
     fn links(&self) -> Vec<(StoreId, bool)> {
         Vec::new()
     }
 
+    /// Asks the filters about an empty reply, which is never delivered.
     fn contacts(&self) -> BTreeMap<StoreId, Contact> {
         let (network, me) = (&self.network, self.store);
         let is_open = |from, to| {

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::{env, fs, io};
 
-use harness::processes::{ChildProcess, LONG, Ports, wait_for};
+use harness::processes::{ChildProcess, LONG, Ports, RedisClient, wait_for};
 use kv::node::{KvNode, KvStartError, NodeOptions, open_directory};
 use raftstore::disk::ALLOW_MEMORY_FS;
 use raftstore::identity::ClusterId;
@@ -91,7 +91,14 @@ fn each_command_that_creates_a_store_refuses_before_it_writes() {
     ends_with(None, &format!("{ALLOW_MEMORY_FS}=1 {found}"));
     ends_with(None, &found);
     ends_with(Some(0), &format!("{init} --allow-memory-fs"));
-    ends_with(None, "server --data lone");
+    let lone = spawn(&dir, "server --data lone");
+    let write = || {
+        let mut client = RedisClient::open(clients.parse().unwrap(), LONG).ok()?;
+        client.send(b"SET key value\r\n").ok()?;
+        format!("{:?}", client.reply()).contains("OK").then_some(())
+    };
+    wait_for("a write", LONG, write).unwrap();
+    drop(lone);
 
     let identity = || fs::read(dir.path().join("lone/store")).unwrap();
     let before = identity();
@@ -160,7 +167,7 @@ fn a_node_on_a_real_network_is_neither_created_in_memory_nor_alone_by_default() 
     assert!(matches!(started, Err(KvStartError::InMemory(_))) && !data.exists(), "{started:?}");
     let started = KvNode::start(options(true, false), transport());
     assert!(matches!(started, Err(KvStartError::LoneFounder { .. })), "{started:?}");
-    assert_eq!(fs::read_dir(&data).unwrap().count(), 0);
+    assert!(!data.exists());
 
     // With a disk that is already open, the node itself refuses, and a second attempt doesn't get past it.
     for _ in 0..2 {

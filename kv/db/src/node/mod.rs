@@ -174,6 +174,7 @@ impl KvNode {
         {
             check_lasting(&options.data, options.node.allow_memory_fs)
                 .map_err(KvStartError::InMemory)?;
+            check_founders(&options)?;
         }
         let disk = (options.open_disk)(&options.data).map_err(failed)?;
         KvNode::start_on(disk, options, transport, prepare)
@@ -186,8 +187,9 @@ impl KvNode {
         transport: Arc<dyn PacketTransport>,
         prepare: impl FnOnce(&mut KvMachine),
     ) -> Result<KvNode, KvStartError> {
-        if !transport.is_in_process() {
-            check_lone_founder(&*disk, &options)?;
+        let is_empty = |names: Vec<String>| !names.iter().any(|name| name == IDENTITY_FILE);
+        if !transport.is_in_process() && disk.list().is_ok_and(is_empty) {
+            check_founders(&options)?;
         }
         let (directory, mut machine) = open(disk, &options)?;
         prepare(&mut machine);
@@ -296,17 +298,9 @@ impl KvNode {
 }
 
 /// Refuses to create a cluster that the caller may have meant to restart.
-fn check_lone_founder(disk: &dyn Disk, options: &NodeOptions) -> Result<(), KvStartError> {
-    if options.members.len() > 1 || options.founds_alone {
-        return Ok(());
-    }
-
-    let path = options.data.clone();
-    match disk.list() {
-        Ok(names) if names.iter().any(|name| name == IDENTITY_FILE) => Ok(()),
-        Ok(_) => Err(KvStartError::LoneFounder { path }),
-        Err(source) => Err(KvStartError::Directory { path, source }),
-    }
+fn check_founders(options: &NodeOptions) -> Result<(), KvStartError> {
+    let is_meant = options.members.len() > 1 || options.founds_alone;
+    is_meant.then_some(()).ok_or_else(|| KvStartError::LoneFounder { path: options.data.clone() })
 }
 
 /// Opens the log and loads the latest checkpoint.

@@ -24,13 +24,15 @@ pub(super) struct Call {
     pub(super) may_revive: bool,
 }
 
-/// The two ways in which a repair may make an answer false, with the number of writes.
+/// The harms that a repair may do, with the number of writes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Harms {
     /// Acknowledged, but lost.
     pub(super) given_up: u64,
     /// Refused, but applied.
     pub(super) revived: u64,
+    /// Applied to only some of its keys.
+    pub(super) halved: u64,
 }
 
 /// Where a request is in each of its lists. A write lies between the reads before and after it.
@@ -100,6 +102,7 @@ pub(super) fn judge(calls: &[Call], lists: &BTreeMap<Bytes, Vec<usize>>) -> Resu
             || call.keys.iter().all(|key| places.contains_key(key) || !lists.contains_key(key));
         if call.is_excused || !has_effect {
             harms.given_up += u64::from(call.succeeded_at().is_some() && !is_whole);
+            harms.halved += u64::from(!places.is_empty() && !is_whole);
             harms.revived += u64::from(call.is_refused() && has_effect);
             continue;
         }
@@ -174,9 +177,12 @@ mod tests {
     fn only_an_excused_write_may_be_lost_and_none_may_be_invented() {
         let (done, unknown) = (|| Ok(Response::default()), || Err(Unknown::Deadline.into()));
         assert_eq!(judged(done(), false, [&[0, 1], &[0, 1]]), Ok(Harms::default()));
-        assert_eq!(judged(done(), true, [&[0], &[]]), Ok(Harms { given_up: 1, revived: 0 }));
+        assert_eq!(
+            judged(done(), true, [&[0], &[]]),
+            Ok(Harms { given_up: 1, revived: 0, halved: 1 })
+        );
         let revived = |lists| judged_after(true, Err(Refusal::Busy.into()), true, lists);
-        assert_eq!(revived([&[0], &[0]]), Ok(Harms { given_up: 0, revived: 1 }));
+        assert_eq!(revived([&[0], &[0]]), Ok(Harms { given_up: 0, revived: 1, halved: 0 }));
 
         for (result, expected) in [
             (judged(done(), false, [&[], &[]]), "is lost"),

@@ -571,6 +571,7 @@ impl LossRun<'_> {
         );
         self.count("acknowledged write given up", harms.given_up);
         self.count("refused write revived", harms.revived);
+        self.count("transaction halved", harms.halved);
         if is_whole && findings.progress == Progress::Done { self.go_on() } else { Ok(()) }
     }
 

@@ -93,8 +93,17 @@ impl Oracles {
             return Ok(());
         }
 
+        let is_other_lock = |(of, id, entry): &(RegionId, LogId, Entry)| {
+            let step = || request_or_step(entry).and_then(StepSummary::of);
+            (*of, id.index) == (region, it.id.index)
+                && id.term != it.id.term
+                && matches!(step(), Some(StepSummary::Lock { .. }))
+        };
         let what = match request_or_step(it.entry).and_then(StepSummary::of) {
             _ if it.entry.kind != EntryKind::Normal => "changes the members",
+            Some(StepSummary::Lock { .. }) if self.applied.iter().any(is_other_lock) => {
+                "takes a lock whose ticket another transaction has"
+            }
             Some(StepSummary::Commit { .. }) => "commits a transaction",
             Some(StepSummary::Other(text)) if text.starts_with("split") => "splits the region",
             _ => return Ok(()),

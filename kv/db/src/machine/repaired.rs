@@ -15,7 +15,7 @@ use raftstore::{RegionId, StoreChange, Unknown};
 use super::apply::{Action, Applying, KvRegion};
 use super::shared::Shared;
 use crate::command::admin::Admin;
-use crate::command::step::{Repaired, Scope, Step};
+use crate::command::step::{Repaired, Step};
 use crate::engine::WriteBatch;
 use crate::engine::rows::ledger::{self, Facts};
 use crate::engine::rows::{session_ids, watches};
@@ -23,25 +23,19 @@ use crate::engine::rows::{session_ids, watches};
 /// More entries than a survivor can have missed.
 const ENTRIES_SKIPPED: u64 = 1 << 40;
 
-/// Returns whether a command changes members, regions or the directory, or decides a transaction across regions.
+/// Returns whether a command changes members, regions or the directory, or is a step of a transaction across regions.
+///
+/// Not only the decision counts. A kept lock may have the ticket of one that has replaced it. A kept `Finish`
+/// would execute half of a transaction or a merge whose `Commit` is dropped, and a kept `Forget` would
+/// delete the verdict for a `Finish` that is dropped.
 pub(super) fn is_decisive(body: &[u8]) -> bool {
     let Ok(Some(step)) = Step::decode(body) else {
         let mut changes_stores = false;
         let found = Admin::check(body, |change| changes_stores |= *change != StoreChange::List);
         return found.is_err() || changes_stores;
     };
-    match step {
-        Step::Lock(lock) => lock.scope == Scope::Merge,
-        // These only prepare a decision, or carry out one that was committed.
-        Step::Try { .. } | Step::Finish { .. } | Step::Forget(_) => false,
-        Step::Commit(_)
-        | Step::Resolve { .. }
-        | Step::ResolveGeneration { .. }
-        | Step::Split { .. }
-        | Step::SetPeers { .. }
-        | Step::Directory(_)
-        | Step::Repaired(_) => true,
-    }
+    // An empty `Forget` only probes the disk.
+    !matches!(step, Step::Forget(records) if records.is_empty())
 }
 
 /// Tells all waiting clients that their outcome is unknown, if this is the entry of a repair. Their

@@ -13,7 +13,7 @@ use raftstore::codec::message::PeerMessage;
 use raftstore::command::{Command, CommandKind};
 use raftstore::store::RegionStatus;
 use raftstore::wal::LogReadError;
-use raftstore::{RegionId, StoreId};
+use raftstore::{Region, RegionId, StoreId};
 
 use super::load::{CommandFate, Pace, RegionClient, RegionLoad, number_of};
 
@@ -194,7 +194,10 @@ impl Idle {
                 let at = format!("{of:?} was idle, {}", it.id);
                 assert!(is_own(it.entry, &at), "{at}");
             }
-            assert_eq!(now.region, before.region, "{of:?} was idle");
+            // One of these entries raises the cluster version.
+            let mut region = Region::clone(&now.region);
+            region.version = region.version.min(before.region.version);
+            assert_eq!(region, *before.region, "{of:?} was idle");
 
             // A replica only compacts its log after its next checkpoint.
             now.compacted = before.compacted;

@@ -20,7 +20,10 @@ fn fill(stores: &ProcessCluster, megabytes: usize) -> Option<String> {
 fn the_smallest_voter_limits_the_cluster_and_is_named() {
     let mut stores = start(1);
     stores.set_variables(2, vec![SMALL.to_owned()]);
-    (0..2).for_each(|_| _ = stores.add().unwrap());
+    // Stores get their ids in the order in which they reach the cluster.
+    let second = stores.add().unwrap();
+    wait_for("the second store", LONG, || stores.ask(second, &["GET", "k"])).unwrap();
+    stores.add().unwrap();
     let has_vote =
         || stores.ask(0, &["CTL", "REGIONS"]).filter(|it| it.text().contains("voters=1,2,3"));
     wait_for("three voters", LONG, has_vote).unwrap();

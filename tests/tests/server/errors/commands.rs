@@ -149,6 +149,8 @@ pub(crate) fn wrong_commands(told: &SeenErrors) {
 fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     let many = (0..=WATCHED_MAX).fold("WATCH".to_owned(), |line, key| format!("{line} {key}"));
     told.note("WATCH of many keys", client.ask(&many), "ERR more than 1024 keys are watched");
+    assert_eq!(client.ask("MULTI").text(), "OK");
+    told.note("EXEC", client.ask("EXEC"), "EXECABORT Transaction discarded because an earlier");
     assert_eq!(client.ask("WATCH word").text(), "OK");
     told.note("WATCH large", client.ask("WATCH large"), "ERR watched keys and values have more");
     assert_eq!(client.ask("MULTI").text(), "OK");

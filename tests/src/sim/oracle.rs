@@ -29,7 +29,7 @@
 //! | 25 | no two locks get the same ticket | | every answer |
 //! | 26 | a tail that a repair commits contradicts no committed entry | exempt from 7 | every event |
 //! | 27 | a repair keeps the requests in the tail of a survivor with the highest commit index | exempt from 5 and 7 | every event |
-//! | 28 | such a tail has no change of members, no split, no commit of a transaction, and no lock with a ticket in use | | every apply |
+//! | 28 | such a tail has no change of members, and no step of a split, a move, a merge or a transaction across regions | | every apply |
 //!
 //! [^1]: Until a received snapshot is installed, only `compacted ≤ commit` holds.
 //!

@@ -85,3 +85,22 @@ impl Applying<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::step::Skips;
+    use crate::command::{Op, Request};
+
+    #[test]
+    fn a_tail_ends_before_what_only_follows_a_decision() {
+        let verdicts = [None, Some(Skips::default())];
+        let finishes = verdicts.map(|verdict| Step::Finish { lock: 5, verdict });
+        for step in finishes.into_iter().chain([Step::Forget(vec![5])]) {
+            assert!(is_decisive(&step.encode()), "{step:?}");
+        }
+
+        assert!(!is_decisive(&Step::Forget(Vec::new()).encode()));
+        assert!(!is_decisive(&Request::from(Op::add("k", 1)).encode().unwrap()));
+    }
+}

@@ -93,19 +93,11 @@ impl Oracles {
             return Ok(());
         }
 
-        let is_other_lock = |(of, id, entry): &(RegionId, LogId, Entry)| {
-            let step = || request_or_step(entry).and_then(StepSummary::of);
-            (*of, id.index) == (region, it.id.index)
-                && id.term != it.id.term
-                && matches!(step(), Some(StepSummary::Lock { .. }))
-        };
+        // A store also probes its disk with a step that forgets nothing.
+        let is_probe = |step: &StepSummary| step.to_string().starts_with("forget");
         let what = match request_or_step(it.entry).and_then(StepSummary::of) {
-            _ if it.entry.kind != EntryKind::Normal => "changes the members",
-            Some(StepSummary::Lock { .. }) if self.applied.iter().any(is_other_lock) => {
-                "takes a lock whose ticket another transaction has"
-            }
-            Some(StepSummary::Commit { .. }) => "commits a transaction",
-            Some(StepSummary::Other(text)) if text.starts_with("split") => "splits the region",
+            _ if it.entry.kind != EntryKind::Normal => "changes the members".to_owned(),
+            Some(step) if !is_probe(&step) => format!("is the step \"{step}\""),
             _ => return Ok(()),
         };
         Err(broken(

@@ -35,10 +35,8 @@ use crate::server::state::{Buffers, ClientState, ServerState, Transaction};
 /// Input buffered for a single connection.
 const INPUT_BYTES_MAX: usize = 64 << 20;
 
-/// The same while all connections together use more than [`HELD_BYTES_PLENTY`].
+/// The same while [memory is scarce](ServerState::is_memory_scarce).
 const INPUT_BYTES_SCARCE: usize = 64 << 10;
-
-const HELD_BYTES_PLENTY: usize = 512 << 20;
 
 /// With more unsent output than this, no commands are executed.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
@@ -130,8 +128,7 @@ impl Connection {
 
     fn wants_input(&self, world: &ServerState) -> bool {
         let stopped = self.session.closing || self.ended;
-        let is_scarce = world.client_bytes > HELD_BYTES_PLENTY.min(world.client_bytes_max() / 2);
-        let ahead = if is_scarce { INPUT_BYTES_SCARCE } else { INPUT_BYTES_MAX };
+        let ahead = if world.is_memory_scarce() { INPUT_BYTES_SCARCE } else { INPUT_BYTES_MAX };
         !stopped && (self.may_dispatch() || self.input.bytes.len() + self.ahead_bytes < ahead)
     }
 

@@ -531,24 +531,38 @@ impl EventLoop {
     }
 
     /// If clients use too much memory, closes the largest connections until it's fine again. Those
-    /// that are denied go first.
+    /// that are denied go as soon as memory is scarce, since that already holds up the others.
     fn close_largest(&mut self) {
-        while self.world.client_bytes > self.world.client_bytes_max() {
-            let rank = |c: &Connection| (c.session.is_denied && c.counted > 0, c.counted);
-            let held = |slot: &usize| self.world.connections[*slot].as_deref().map(rank);
-            let Some(slot) = (0..self.world.connections.len()).max_by_key(held) else { return };
-            let Some(mut connection) = self.take_out(slot) else { return };
-            let (peer, bytes) = (connection.session.peer, connection.counted);
-            if !connection.session.is_denied {
-                log::warn!(
-                    "disconnected client {peer}, which was using the most memory ({bytes} bytes)"
-                );
-            }
-            connection.say_last(
-                "-OOM this client has too much unprocessed data; closing the connection\r\n",
-            );
-            self.close(slot, connection);
+        while self.world.is_memory_scarce()
+            && let Some((slot, connection)) = self.take_largest(self.denied.clone())
+        {
+            self.close_for_memory(slot, connection);
         }
+        while self.world.client_bytes > self.world.client_bytes_max()
+            && let Some((slot, connection)) = self.take_largest(0..self.world.connections.len())
+        {
+            let (peer, bytes) = (connection.session.peer, connection.counted);
+            log::warn!(
+                "disconnected client {peer}, which was using the most memory ({bytes} bytes)"
+            );
+            self.close_for_memory(slot, connection);
+        }
+    }
+
+    /// Takes out the connection that holds the most memory, unless none of these holds any.
+    fn take_largest(
+        &mut self,
+        slots: impl IntoIterator<Item = usize>,
+    ) -> Option<(usize, Box<Connection>)> {
+        let held = |slot: &usize| self.world.connections[*slot].as_ref().map_or(0, |it| it.counted);
+        let slot = slots.into_iter().max_by_key(held).filter(|slot| held(slot) > 0)?;
+        Some((slot, self.take_out(slot)?))
+    }
+
+    fn close_for_memory(&mut self, slot: usize, mut connection: Box<Connection>) {
+        connection
+            .say_last("-OOM this client has too much unprocessed data; closing the connection\r\n");
+        self.close(slot, connection);
     }
 
     /// Fails the requests that have timed out.

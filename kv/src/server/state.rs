@@ -23,6 +23,8 @@ use crate::server::{Backend, ClientLoad, RedisOptions};
 pub(crate) const DENIED: &[u8] = b"-DENIED this store has no password, so it serves only its own account and root. \
     Start it with --password-file, or with --no-password if everyone who can reach it may read and write\r\n";
 
+const HELD_BYTES_PLENTY: usize = 512 << 20;
+
 /// The last line for `raftkv ctl remove`, which can't tell a store that has left from a crash.
 pub(crate) const REMOVED: &str = "ERR this store has been removed from the cluster";
 
@@ -212,6 +214,11 @@ pub(crate) struct ClientCounters {
 impl ServerState {
     pub(crate) fn client_bytes_max(&self) -> usize {
         usize::try_from(self.options.memory_max / 4).unwrap_or(usize::MAX)
+    }
+
+    /// Returns whether all connections together hold half of their limit, or [`HELD_BYTES_PLENTY`].
+    pub(crate) fn is_memory_scarce(&self) -> bool {
+        self.client_bytes > HELD_BYTES_PLENTY.min(self.client_bytes_max() / 2)
     }
 
     pub(crate) fn publish_load(&self) {

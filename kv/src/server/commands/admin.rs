@@ -262,6 +262,7 @@ fn list(ctx: &mut Context<'_>, filter: &[Bytes]) -> Result<(), Failure> {
     };
     let now = ctx.world.now;
     let others = ctx.world.connections.iter().flatten().map(|c| &c.session);
+    let others = others.filter(|session| !session.is_denied);
     let mut sessions: Vec<&ClientState> = others.chain([&*ctx.session]).collect();
     sessions.retain(|s| ids.as_ref().is_none_or(|ids| ids.contains(&s.id.cast_signed())));
     sessions.sort_unstable_by_key(|s| s.id);

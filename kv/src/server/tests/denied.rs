@@ -63,25 +63,25 @@ fn denied_clients_have_their_own_limit_and_the_oldest_goes() {
         other.expect(DENIED);
     }
     assert!(has_info(&mut owner, "connected_clients:1"));
+    owner.send("CLIENT LIST\r\n");
+    assert_eq!(owner.string().lines().count(), 1);
 }
 
-/// All clients share 1 MiB. The owner holds more of it than any other.
+/// All clients share 1 MiB, and are held up beyond half of that. The owner holds more than the other.
 #[test]
-fn denied_clients_lose_their_memory_first() {
+fn denied_clients_go_before_they_make_memory_scarce() {
     let (server, mut owner) =
         server_and_owner!(RedisOptions { memory_max: 4 << 20, ..RedisOptions::default() });
+    let mut other = server.client();
+    other.send(format!("PING\r\nSET k {}", "x".repeat(20_000)));
+    other.expect(DENIED);
+
     owner.ask("MULTI", "+OK");
-    for _ in 0..20 {
+    for _ in 0..14 {
         owner.command(&[b"SET", b"k", &[b'x'; 40_000]]);
         owner.expect("+QUEUED\r\n");
     }
-
-    let unfinished = format!("PING\r\nSET k {}", "x".repeat(20_000));
-    let _others = [(); DENIED_MAX].map(|()| {
-        let mut other = server.client();
-        other.send(&unfinished);
-        other.expect(DENIED);
-        other
-    });
+    assert!(other.line().starts_with("-OOM "));
+    other.expect_end();
     owner.ask("DISCARD", "+OK");
 }

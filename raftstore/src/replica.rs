@@ -76,8 +76,8 @@ pub enum ReplicaOpenError {
     /// `open` has found no store, and would have had to create a cluster alone.
     #[error(
         "{} does not contain a store, and the list has no other store that could notice a loss. If this store has run \
-         before, mount its disk, or replace it with `join`. To create a new, empty cluster, call \
-         `Replica::builder({dir:?}).create({store}, {address:?})` once", dir.display()
+         before, mount its disk, or replace it with `join`. To create a new cluster, call the builder's \
+         `.create({store}, {address:?})` once, in place of `open`", dir.display()
     )]
     LoneFounder { dir: PathBuf, store: StoreId, address: String },
     /// `create` has found a store.

@@ -304,7 +304,7 @@ fn only_create_makes_a_lone_founder_and_only_once() {
     fails(site.store::<0>(1).create(1, "one"), "already contains a store");
 
     std::fs::rename(&dir, &volume).expect("it is not in use");
-    fails(open(), &format!("`Replica::builder({dir:?}).create(1, \"one\")`"));
+    fails(open(), "`.create(1, \"one\")`");
     fails(site.store::<0>(1).resume(), "does not contain a store");
     assert!(!dir.exists());
     std::fs::create_dir(&dir).expect("a mount point");

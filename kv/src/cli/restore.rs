@@ -36,7 +36,7 @@ use kv_db::persist::checkpoint::WriteError;
 use kv_db::persist::snapshot::load_backup;
 use kv_db::salvage::replay::READ_BYTES;
 use raft::{Index, LogId};
-use raftstore::disk::{ALLOW_MEMORY_FS, DirDisk, Disk, Lock, LockError, WriteRoute};
+use raftstore::disk::{DirDisk, Disk, Lock, LockError, WriteRoute};
 use raftstore::identity::{ClusterId, IDENTITY_FILE, IdentityError, StoreFile};
 use raftstore::machine::Halt;
 use raftstore::transport::account::is_loopback;
@@ -53,7 +53,7 @@ use super::saved::SavedSettings;
 use super::wal;
 use crate::machine::RegionSnapshot;
 use crate::machine::{CheckpointOptions, KvMachine};
-use crate::options::{self, comes_with_volume};
+use crate::options::comes_with_volume;
 use crate::store::{KvStartError, take_over};
 
 /// A directory that was recovered before may have its former `store` file under this name, which looks
@@ -89,8 +89,6 @@ pub struct RecoverArgs {
     /// Write the backup even if it may lack some data
     #[arg(long, requires = "backup")]
     pub accept_loss: bool,
-    #[arg(long, env = ALLOW_MEMORY_FS, help = options::ALLOW_MEMORY_FS_HELP)]
-    pub allow_memory_fs: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -282,7 +280,7 @@ fn missing_options(note: &SavedSettings) -> Option<String> {
         (false, false) => ("a password or TLS", "--password-file FILE and --tls DIR"),
     };
     Some(format!(
-        "raftkv: a backup contains no settings, so this store will run without {what}. To serve other \
+        "raftkv: a backup contains no settings, so this store is without {what}. To serve other \
          machines, add {options} to its first start"
     ))
 }
@@ -346,7 +344,6 @@ pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RestoreError> {
     if !path.join(IDENTITY_FILE).is_file() {
         return Err(RestoreError::NoStore(path.clone()));
     }
-    check_lasting(path, args.allow_memory_fs)?;
     let dir = Stopped::open(path)?;
     let record = StoreFile::read(&*dir.disk).map_err(|e| dir.identity(e))?;
     let record = record.ok_or_else(|| RestoreError::NoStore(path.clone()))?;
@@ -395,8 +392,10 @@ pub(super) fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> Stri
     let note = SavedSettings::parse(&record.note);
     let listen = if note.get("listen").is_some() { "" } else { " --listen HOST:PORT" };
 
-    let address = note.get("listen").and_then(|at| at.parse::<SocketAddr>().ok());
-    let is_exposed = address.is_some_and(|at| !is_loopback(at.ip()));
+    let is_local = |at: &str| {
+        at.parse().map_or(at.starts_with("localhost:"), |at: SocketAddr| is_loopback(at.ip()))
+    };
+    let is_exposed = note.get("listen").is_some_and(|at| !is_local(at));
     let lacks = |with, without| is_exposed && note.get(with).or(note.get(without)).is_none();
     let password = if lacks("password-file", "no-password") { " --password-file FILE" } else { "" };
     let tls = if lacks("tls", "no-tls") { " --tls DIR" } else { "" };

@@ -125,7 +125,7 @@ fn a_restored_store_keeps_the_password_of_the_restore_and_takes_its_usual_option
     let (data, peers) = (option(&args, "--data"), option(&args, "--peers"));
     let restore = ["restore", &path("backup"), &data, "--id", "1", "--peers", &peers];
     let (code, says) = run(&[&restore[..], &["--password-file", &path("password")]].concat());
-    assert!(code == 0 && says.contains("will run without TLS"), "{code}: {says}");
+    assert!(code == 0 && says.contains("is without TLS"), "{code}: {says}");
 
     args.push("--cluster-id=0".to_owned());
     let _restored =

@@ -100,12 +100,8 @@ fn each_command_that_creates_a_store_refuses_before_it_writes() {
     wait_for("a write", LONG, write).unwrap();
     drop(lone);
 
-    let identity = || fs::read(dir.path().join("lone/store")).unwrap();
-    let before = identity();
-    refuses("recover lone --yes");
-    assert_eq!(identity(), before);
     ends_with(Some(0), "recover lone --backup file");
-    ends_with(Some(0), "recover lone --yes --allow-memory-fs");
+    ends_with(Some(0), "recover lone --yes");
     ends_with(None, &format!("cluster --stores 1 --port {}", ports.at(0)));
 }
 

@@ -166,9 +166,11 @@ fn a_client_port_beyond_loopback_needs_a_choice_about_the_password() {
     is_refused(&["--listen", &open, "--id", "1", "--peers", &format!("1={peer},2=127.0.0.1:1")]);
     assert!(!Path::new(&data).exists());
 
-    let (_, says) =
-        run(&["init", &data, "--id", "1", "--peers", &format!("1={peer}"), "--listen", &open]);
-    assert!(says.ends_with("--password-file FILE --tls DIR\n"), "{says}");
+    let peers = format!("1={peer}");
+    for (dir, listen) in [(&data, &*open), (&path("named"), "db1.example:7001")] {
+        let (_, says) = run(&["init", dir, "--id", "1", "--peers", &peers, "--listen", listen]);
+        assert!(says.ends_with("--password-file FILE --tls DIR\n"), "{says}");
+    }
     is_refused(&[]);
     starts(&["--password-file", &password]);
     starts(&[]);

@@ -76,6 +76,7 @@ pub struct NodeOptions {
     pub memory_used: fn() -> u64,
     /// If `memory_used` reuses its readings, this must make it take a new one.
     pub refresh_memory: fn(),
+    /// Must keep the files in `data`. For any other disk, call [`KvNode::start_on`].
     pub open_disk: fn(&Path) -> io::Result<Arc<dyn Disk>>,
     /// Stores that share an allocator must share this too.
     pub heap: Option<Arc<Heap>>,

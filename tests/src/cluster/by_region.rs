@@ -87,7 +87,7 @@ impl Cluster {
     }
 
     /// Returns the latest directory that a running store has.
-    fn directory(&mut self) -> Vec<RegionInfo> {
+    pub(crate) fn directory(&mut self) -> Vec<RegionInfo> {
         let applied = |id: &StoreId| self.back.status(*id, RegionId::FIRST).map(|it| it.applied);
         let mut regions = Vec::new();
         if let Some(store) = self.stores().into_iter().max_by_key(applied) {

@@ -62,6 +62,11 @@ impl Call {
         self.answer.as_ref().filter(|(_, answer)| answer.is_ok()).map(|(at, _)| *at)
     }
 
+    /// Returns whether this is a read that has seen one of these writes.
+    pub(super) fn has_only_read(&self, writes: &BTreeSet<usize>) -> bool {
+        !self.is_write && self.lists_read().flat_map(|it| it.1).any(|it| writes.contains(&it))
+    }
+
     fn lists_read(&self) -> impl Iterator<Item = (&Bytes, Vec<usize>)> {
         let results = self.answer.iter().flat_map(|(_, answer)| answer).flat_map(|it| &it.results);
         self.keys.iter().zip(results.filter_map(|result| match result {

@@ -12,7 +12,7 @@
 //! - An [`operator`] who follows the messages finishes, and never gives up a living store.
 //! - After a refusal, `recover` saves no less from the survivors than before.
 //! - No region is refused as outdated unless a survivor lags in its range, or in the first region.
-//!   While the first region has a tail, any lag also counts for that one.
+//!   While the first region has a tail, any lag or move also counts for that one.
 //! - A repair loses no committed entry if every majority includes a survivor.
 //! - It only touches the regions of its preview.
 //! - A key that a store has served since the last fault stays served.
@@ -277,15 +277,22 @@ impl LossRun<'_> {
                 || it.region.id == RegionId::FIRST && it.applied != other.applied
         });
 
-        // The first region's tail may report a merge that a survivor has missed. With a leader, the
-        // directory would then drop the only copy of the merged keys.
-        if !lags.is_empty() {
-            let statuses = self.statuses().into_iter().map(|(_, it)| it);
-            let tails =
-                statuses.filter(|it| it.region.id == RegionId::FIRST && it.applied < it.last);
-            lags.extend(tails.map(|it| it.region));
+        // The first region's tail may report a merge that a survivor has missed, or the end of a move.
+        // With a leader, the directory would then drop the only copy of those keys.
+        let mut statuses = self.statuses().into_iter().map(|(_, it)| it);
+        let tail = statuses.find(|it| it.region.id == RegionId::FIRST && it.applied < it.last);
+        if let Some(first) = tail
+            && (!lags.is_empty() || self.is_moving())
+        {
+            lags.push(first.region);
         }
         lags
+    }
+
+    /// Returns whether the directory has a region leave any store.
+    fn is_moving(&mut self) -> bool {
+        let mut rows = self.run.cluster.directory().into_iter();
+        rows.any(|row| row.region.peers.iter().any(|peer| !row.wanted.contains(&peer.store)))
     }
 
     /// Returns where a survivor has both a shorter log and an older range than another. If no store
@@ -474,8 +481,10 @@ impl LossRun<'_> {
                         .map(|list| (store, key.clone(), numbers(&list))),
                 );
             }
-            for number in undecided(sim, store, id) {
-                self.calls[number].is_excused = true;
+            // A read in the same batch has seen those writes, even if it has no key in this region.
+            let undecided = undecided(sim, store, id);
+            for (number, call) in self.calls.iter_mut().enumerate() {
+                call.is_excused |= undecided.contains(&number) || call.has_only_read(&undecided);
             }
         }
 

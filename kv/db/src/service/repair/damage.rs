@@ -144,15 +144,27 @@ impl<'a> Damage<'a> {
         })
     }
 
-    /// Nothing shows what the first region's tail has. It may remove any merged row, and it may prevent
-    /// the harm that comes from an outdated directory.
+    /// Nothing shows what the first region's tail has. It may remove any merged row and any leaving peer,
+    /// and it may prevent the harm that comes from an outdated directory.
     fn may_commit_first(&self, plan: &Plan) -> bool {
         let is_outdated = self.copies.iter().any(|copy| {
             let Region { id, epoch, .. } = &*copy.report.region;
             self.directory.row(*id).is_some_and(|row| row.region.epoch.version < epoch.version)
         });
         let mut merged = self.directory.rows().filter(|row| row.standing == Standing::Merged);
-        merged.all(|row| plan.removed.contains(&row.region.id)) && (plan.is_harmless || is_outdated)
+        merged.all(|row| plan.removed.contains(&row.region.id))
+            && !self.directory.rows().any(|row| self.has_only_leaving_copies(row))
+            && (plan.is_harmless || is_outdated)
+    }
+
+    /// Returns whether the end of a move would make the survivors delete all that they have of a region.
+    fn has_only_leaving_copies(&self, row: &Row) -> bool {
+        let has_data = |peer: &&Peer| {
+            let mut reports = self.copies.iter().map(|it| &it.report);
+            reports.any(|it| (it.region.id, it.peer) == (row.region.id, peer.id))
+        };
+        let mut holders = row.peers.iter().filter(has_data).peekable();
+        holders.peek().is_some() && holders.all(|peer| peer.is_leaving)
     }
 
     /// Returns whether a copy's region has a majority, or gets one when all survivors open their replicas.

@@ -175,3 +175,24 @@ fn no_tail_is_committed_while_a_lagging_replica_has_the_last_copy_of_a_key() {
         assert_eq!(own.and_then(|it| it.1), Some(fate));
     }
 }
+
+/// The tail may report that the move has ended, and store 1 would then delete its replica.
+#[test]
+fn no_tail_of_the_first_region_is_committed_while_a_leaving_peer_has_the_last_copy() {
+    for (stores, is_refused) in [(&[3, 4][..], true), (&[1, 3, 4], false)] {
+        let (mut book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
+        let id = book.owner(b"k");
+        book.place(id, &[1, 3, 4], true);
+        book.settle(id);
+        book.place(id, stores, true);
+
+        let mut replicas = Vec::from([1, 2].map(|store| replica(&book.first, store)));
+        for own in &mut replicas {
+            own.tail.insert(tail(&own.report, None)).last = LogId::new(1, 6);
+        }
+        replicas.push(replica(&book.row(id).region, 1));
+
+        let fates = Damage::new(&book.directory, &lost, replicas.into_iter()).fates();
+        assert_eq!(fates[0].1.map(Fate::is_refusal), Some(is_refused));
+    }
+}

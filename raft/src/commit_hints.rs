@@ -95,7 +95,10 @@ pub(crate) fn heed(raft: &mut Raft, from: NodeId, hint: LogId, next: Next) -> Ne
     let is_news =
         hint.term != 0 && server.log.terms.matches(hint) && server.log.commit_to(hint.index);
     let stands = matches!(raft.role, Role::PreCandidate(_) | Role::Candidate(_));
-    if is_news && stands && next == Next::Stay && election::has_unapplied_conf_change(server) {
+    // The same goes for one that has just won the pre-vote. The change may remove it, and a leader
+    // only steps down for a removal that it applies in office.
+    let goes_on = matches!(next, Next::Stay | Next::Campaign { .. });
+    if is_news && stands && goes_on && election::has_unapplied_conf_change(server) {
         return Next::Follow { term: server.term, leader: None };
     }
     next

@@ -267,6 +267,24 @@ mod commit_hints {
         }
     }
 
+    /// Otherwise it would apply its removal as a candidate, and then lead a group for which it
+    /// accepts no proposals.
+    #[test]
+    fn the_winner_of_a_pre_vote_steps_back_for_its_removal() {
+        let mut net = group_with(3, |c| (c.commit_hints, c.pre_vote) = (true, true));
+        net.campaign(1);
+        net.hook(|m| match &m.body {
+            Body::AppendEntries { commit, .. } => m.to != id(3) || *commit < 2,
+            _ => true,
+        });
+        net.change(1, &ConfChange::single(RemoveNode, id(3)));
+        assert_eq!((net.commit(2), net.commit(3)), (2, 1));
+
+        net.campaign(3);
+        assert_eq!((net.role(3), net.commit(3)), (Follower, 2));
+        net.put(1, "x");
+    }
+
     #[test]
     fn a_leader_ignores_hints() {
         let mut node = server(1, &[1, 2, 3]).tune(|c| c.commit_hints = true).lead();

@@ -64,6 +64,8 @@ function startSharing() {
     $('link').value = new URL(location.pathname + addressOf(position, true), location);
     $('link').setCustomValidity('');
     $('copy').textContent = 'Copy';
+    $('test-note').hidden = !run.off;
+    $('test-rule').textContent = run.off?.name ?? '';
     $('sharing').showModal();
     $('link').select();
   };
@@ -83,8 +85,15 @@ function startSharing() {
   };
   const runShipped = () => execute(`${run.script.join('\n')}\n`);
   // A test must pass with the shipped code.
-  $('save').onclick = async () => download('txt', (await runShipped()).outputs);
+  $('save').onclick = async () => download('txt', withNoteOn(run.off, (await runShipped()).outputs));
   $('save-page').onclick = async () => download('html', pageOf([{ ...run, beside: run.off && await runShipped(), folds_code: foldsCode }]));
+}
+
+// A script can't switch off a rule, so this names the rule `off` at the end of the script's first comment.
+function withNoteOn(off, script) {
+  if (!off) return script;
+  const note = `# The rule ${off.name} was off in the lab, but is on in this test. To compare the two runs: cargo lab --broken ${off.name} FILE\n`;
+  return script.replace(/^(#.*\n)*/, comment => comment + note);
 }
 
 function download(type, text) {

@@ -116,6 +116,7 @@ async function checkRun() {
   if (live) await checkLive();
   if (live) await checkActions();
   if (live) await checkRegionActions();
+  if (live) await checkEditorOutputs();
   if (live) await checkEditor();
   const loaded = performance.getEntriesByType('resource').filter(({ name }) => !live || !/^blob:|\/run\//.test(name));
   expect(!loaded.length, `it loads ${loaded[0]?.name}`);

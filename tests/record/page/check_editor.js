@@ -1,16 +1,38 @@
 // Tests for the editor of the live lab, and for the captions of a story that the user leaves.
+function typeDraft(text) {
+  $('text').value = text;
+  $('text').dispatchEvent(new Event('input'));
+}
+
+async function submitDraft(text) {
+  typeDraft(text);
+  $('run-text').click();
+  await until(() => !running, 'an edited script does not end');
+}
+
+// Runs these lines in the editor, and returns what the page then prints.
+async function printedBy(...lines) {
+  $('edit').click();
+  await submitDraft(lines.join('\n'));
+  const printed = $('reading').open ? $('reading-text').textContent : '';
+  $('reading').close();
+  return printed;
+}
+
+async function checkEditorOutputs() {
+  const states = await printedBy('stores 3', 'state', '', '# An election.', 'campaign 2', 'run 50ms', 'state');
+  expect(/^Line 2: state\nn1@0 follower[^]*\nLine 7: state\n[^]*n2@1 leader/.test(states), `in the editor, state prints: ${states}`);
+  expect(!await printedBy('stores 3', 'run 50ms'), 'a script without state prints something');
+
+  const twoLeaders = ['add-nodes 1 voters=(1) index=10', 'add-nodes 1 voters=(2) index=10', 'campaign 1', 'campaign 2', 'stabilize'];
+  const rest = await printedBy(...twoLeaders, 'campain 1');
+  expect(rest.includes('ends in line 5') && events[last].violation, `a line after a violation is skipped with the words: ${rest}`);
+  expect(!await printedBy(...twoLeaders), 'a violation in the last line prints something');
+}
+
 async function checkEditor() {
   const story = runs.find(story => story.title.startsWith('The read that an old leader'));
   const settle = what => until(() => !running, `${what} does not end`);
-  const type = text => {
-    $('text').value = text;
-    $('text').dispatchEvent(new Event('input'));
-  };
-  const submit = async text => {
-    type(text);
-    $('run-text').click();
-    await settle('an edited script');
-  };
 
   openStory(story.title);
   const [told, middle] = [steps.map(step => step.text), steps[1].from + 2];
@@ -41,7 +63,7 @@ async function checkEditor() {
   $('edit').click();
   const original = $('text').value;
   expect($('editor').open && isEqual(original.split('\n').filter(line => /^\w/.test(line)), story.script.filter(line => /^\w/.test(line))), 'the editor does not show the whole script');
-  await submit(original.replace('set 2 x 2', 'set 2 x edited'));
+  await submitDraft(original.replace('set 2 x 2', 'set 2 x edited'));
   expect(!$('editor').open && events[position].text.endsWith('set x edited'), `an edit leads to: ${events[position].text}`);
   expectOwn('an edit');
 
@@ -56,7 +78,7 @@ async function checkEditor() {
     ['\nstores many', 2],
   ];
   for (const [text, line] of mistakes) {
-    await submit(text);
+    await submitDraft(text);
     expect($('mistake').textContent.startsWith(`Line ${line}: `) && $('numbers').querySelector('.bad')?.dataset.n === `${line}`, `line ${line} is not marked: ${$('mistake').textContent}`);
     expect($('editor').open && $('text').value === text && run === before, `a mistake in line ${line} loses the text or the run`);
   }
@@ -64,7 +86,7 @@ async function checkEditor() {
 
   // A draft outlasts the editor, the page's memory, and the run.
   const draft = '# Mine.\nstores 5\n# <u>An election</u>.\nrun until=leader';
-  type(draft);
+  typeDraft(draft);
   $('close-editor').click();
   drafts.clear();
   $('edit').click();
@@ -76,7 +98,7 @@ async function checkEditor() {
   $('drafts').selectedIndex = $('drafts').length - 1;
   $('drafts').dispatchEvent(new Event('change'));
   expect($('text').value === draft, 'a draft is lost when the run changes');
-  await submit(draft);
+  await submitDraft(draft);
   expect(servers.length === 5 && about === 'Mine.' && steps[0].text === '<u>An election</u>.' && !drafts.size, 'a new script does not run with its own captions');
 
   $('line').value = 'run fast';

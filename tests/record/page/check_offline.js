@@ -20,6 +20,8 @@ async function checkOffline() {
   await checkLinks();
   await checkSharing();
   await checkOutputs();
+  await checkLinesAfterViolation();
+  await checkSavedTest();
   await checkSameAsNative();
   await checkSwitches();
 
@@ -172,6 +174,50 @@ async function checkOutputs() {
     expect($('reading').open && $('reading-text').textContent.includes(printed), `${line} prints: ${$('reading-text').textContent}`);
     $('reading').close();
   }
+}
+
+async function checkLinesAfterViolation() {
+  // The first script has stores, and the second only the core.
+  for (const [rule, mistake] of [['commit-own-term-only', 'run fast'], ['joint-votes', 'campain 1']]) {
+    await openLink(`#off=${rule}&e0`);
+    const [before, lines] = [run, currentText().split('\n')];
+    await printedBy(...lines, mistake);
+    expect($('editor').open && run === before && $('mistake').textContent.startsWith(`Line ${lines.length + 1}: `), `without ${rule}, “${mistake}” gets: ${$('mistake').textContent}`);
+    $('discard').click();
+    $('close-editor').click();
+
+    const printed = await printedBy(...lines, 'state');
+    expect(/With the rule:\nn1@[^]*Without it:\nNo output/.test(printed) && events[last].violation, `without ${rule}, state prints: ${printed}`);
+  }
+
+  // With the rule, no server wins this election. A line that only fails for that reason is no mistake.
+  await openLink('#off=majority-of-votes&e0');
+  await printedBy('stores 2 raft=plain checks=harm', 'cut 1 2', 'campaign 1', 'run 30ms', 'set leader x 1', 'campaign 2', 'run 30ms');
+  expect(!$('editor').open && run.beside.wrong && events[last].violation, `a line before the violation is refused: ${$('mistake').textContent}`);
+}
+
+async function checkSavedTest() {
+  const original = download;
+  const save = async address => {
+    let file;
+    window.download = (_type, text) => { file = text; };
+    await openLink(address);
+    await clickOn('#share');
+    const told = $('sharing').innerText;
+    await clickOn('#save');
+    await until(() => file, 'no test is saved');
+    window.download = original;
+    return [told, file];
+  };
+
+  const [told, file] = await save('#off=commit-own-term-only&e0');
+  expect(told.includes('commit-own-term-only'), 'Share does not say that a test has the rule on');
+  expect(/^#.*cargo lab --broken commit-own-term-only/m.test(file), 'a saved test does not name the rule that was off');
+  const again = await execute(file);
+  expect(!again.wrong && again.outputs === file, `a saved test does not pass: ${again.wrong}`);
+
+  const [plainTold, plainFile] = await save('#story=stories/figure_8&e0');
+  expect(!plainTold.includes('rule') && plainFile === run.outputs, 'a test mentions a rule although all were on');
 }
 
 async function checkSameAsNative() {

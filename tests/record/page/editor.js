@@ -70,6 +70,19 @@ async function runDraft() {
   dropDraft(name);
   $('editor').close();
   revealEvent();
+  showOutputs(commandsIn(parts));
+}
+
+// Shows what the commands of a draft have printed, and where it has ended if neither run has reached its last line.
+function showOutputs(sent) {
+  const outputs = outputsOfRun();
+  const texts = sent.flatMap(({ line, text }, n) => PRINTING.test(text) || text === 'help' ? `Line ${line}: ${text}\n${outputs[n]}` : []);
+
+  const reached = commandsReached(run);
+  if (reached < sent.length && (!run.beside || run.beside.wrong)) {
+    texts.push(`The run ends in line ${sent[reached - 1].line}, with a violation. The later lines have not run.`);
+  }
+  if (texts.length) showText('Output', texts.join('\n\n'));
 }
 
 // Draws the line numbers and the list of drafts, and marks the line of an error if there is one.

@@ -64,12 +64,20 @@ async function doNow(line) {
   show(isWait || next < 0 ? last : next);
   revealEvent();
   rememberRun('pushState');
-  if (PRINTING.test(line)) showText(line, commandsIn(partsOf(run.outputs))[commandsIn(kept).length]?.output ?? '');
+  if (PRINTING.test(line)) showText(line, outputsOfRun()[commandsIn(kept).length]);
   return true;
 }
 
 // The commands whose only effect is their output.
 const PRINTING = /^(state|regions|members|status|raft-log|raft-state)\b/;
+
+// Returns what each command of the current run has printed. With a rule off, that includes the run with the rule.
+function outputsOfRun() {
+  const outputsOf = ({ outputs, wrong }) => commandsIn(partsOf(outputs))
+    .map(({ output = '' }) => output || !wrong ? output : `No output, since the run has failed: ${wrong}`);
+  const own = outputsOf(run);
+  return run.beside ? outputsOf(run.beside).map((output, n) => `With the rule:\n${output}\nWithout it:\n${own[n]}`) : own;
+}
 
 async function showHelp() {
   const { outputs } = await execute(asFile(partsOf(`${isStores() ? 'stores' : 'add-nodes'} 1\nhelp`)));
@@ -123,8 +131,7 @@ async function request(parts, off, ofStory) {
     const text = ofStory ? `${ofStory.script.join('\n')}\n` : asFile(parts);
     const [shipped, broken] = await Promise.all([execute(text, undefined, signal), off && execute(text, off, signal)]);
     const next = off ? { ...broken, off, beside: shipped } : shipped;
-    // A command that only fails in one of two runs is a result.
-    const error = errorOf(shipped, parts) && errorOf(next, parts);
+    const error = off ? errorOfPair(shipped, broken, parts) : errorOf(shipped, parts);
     if (error) return error;
 
     next.title = ofStory?.title ?? next.title;

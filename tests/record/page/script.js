@@ -71,6 +71,22 @@ function edited(parts) {
   return branch(parts.slice(0, end), parts.slice(end).filter(part => same || !part.text.startsWith(`${OWN_RUN}, which begins`)));
 }
 
+// Returns how many commands of a run have begun. A violation ends the script.
+function commandsReached(recorded) {
+  // In a new recording, only the first event of a command has its line.
+  const end = recorded.events.at(-1)?.violation ? recorded.events.findLast(event => event.line)?.line : undefined;
+  return commandsIn(partsOfRun(recorded)).filter(command => command.line <= (end ?? Infinity)).length;
+}
+
+// Returns the error of a script that has run with and without a rule. A command that only fails in one of the two runs
+// is a result, provided that the other run has reached it.
+function errorOfPair(shipped, broken, parts) {
+  const [error, other] = [errorOf(shipped, parts), errorOf(broken, parts)];
+  if (!error || other) return error && other;
+  if (commandsIn(parts).indexOf(error.command) < commandsReached(broken)) return undefined;
+  return { ...error, text: `${error.text} (This is in the run with the rule. The other one ends before this line.)` };
+}
+
 // Returns the error of a run, if any, and the command among `parts` that has caused it.
 function errorOf({ wrong, events = [], outputs = '', advice }, parts) {
   const [sent, ran] = [commandsIn(parts), commandsIn(partsOf(outputs))];

@@ -15,10 +15,11 @@ python() {
     python3 -m mypy --strict --python-version 3.10 --cache-dir "$tools/mypy" tests/examples/*.py
 }
 
-# Lints and type-checks the scripts of the lab that its tsconfig.json lists, and lints two without types.
+# Lints and type-checks the scripts of the lab that its tsconfig.json lists, and lints three without types.
 javascript() (
     command -v npm >/dev/null || packages npm || return 0
     npm_packages typescript@5.9.3 oxlint@1.16.0
+    oxlint --deny-warnings --config tests/record/page/.oxlintrc.json tests/tour/check.js
     cd tests/record/page
     tsc
     node -p 'require("./tsconfig.json").files.join("\n")' | xargs oxlint --deny-warnings stories.js view/picture.js

@@ -105,6 +105,8 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
     let write = |name: &str, text: &str| fs::write(docs.join(name), text).expect("a file");
     let outdated = || html::outdated(root).expect("readable pages");
     fs::create_dir_all(docs.join("tour")).expect("a folder");
+    fs::create_dir_all(root.join("raft")).expect("a folder");
+    write("../raft/log.rs", &"a\n".repeat(10));
 
     let links =
         "[a](README.md) [b](../disk.md#syncs) [c](../lab.html#off=x) [d](../../raft/log.rs#L5)";
@@ -113,10 +115,12 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
     let excerpt = "[log.rs, lines 9–10](../raft/log.rs#L9-L10)\n```rust\na\nb\n```";
     write(
         "disk.md",
-        &format!("# Disk\n## Syncs\n[f](../README.md) [g](tour/1-log.md)\n\n{excerpt}\n"),
+        &format!(
+            "# Disk\n## Syncs\n[f](../README.md) [g](tour/1-log.md) [i](../raft/other.rs#L5)\n\n{excerpt}\n"
+        ),
     );
     write("../README.md", "# Start\n[h](tests/course/stages/log.md)\n");
-    assert_eq!(outdated().len(), 4);
+    assert_eq!(outdated().len(), 5);
     html::save(root).expect("a writable folder");
     assert!(outdated().is_empty());
 
@@ -125,13 +129,15 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
         ("1-log", r#"href="index.html">a"#),
         ("1-log", r#"href="disk.html#syncs">b"#),
         ("1-log", r#"href="../../lab.html#off=x">c"#),
-        ("1-log", r#"href="../../../raft/log.rs#L5">d"#),
+        ("1-log", r#"href="code/raft-log.rs.html#L5">d"#),
+        ("disk", r#"href="../../../raft/other.rs#L5">i"#),
         ("1-log", r#"src="../../tour/1-log.svg""#),
         ("disk", r#"<h2 id="syncs">"#),
         ("disk", r#"href="root-README.html">f"#),
         ("root-README", r#"href="../../course.html#log">h"#),
         ("disk", r#"href="1-log.html">g"#),
-        ("disk", "lines 9–10 (opens the whole file)</a>"),
+        ("disk", r#"href="code/raft-log.rs.html#L9-L10">log.rs, lines 9–10</a>"#),
+        ("code/raft-log.rs", r#"<li><a id="L9-L10"></a>a"#),
         ("disk", "<span class=\"numbers\">9\n10</span>"),
     ] {
         let page = fs::read_to_string(docs.join(format!("tour/html/{name}.html"))).expect(name);
@@ -139,11 +145,62 @@ fn rendered_pages_follow_their_markdown_and_keep_its_links() {
     }
 
     write("tour/1-log.md", "# 1. `Log<T>`\n");
-    let changed =
-        ["1-log", "disk", "root-README"].map(|name| format!("docs/tour/html/{name}.html"));
+    let changed = ["1-log", "code/raft-log.rs", "disk", "root-README"]
+        .map(|name| format!("docs/tour/html/{name}.html"));
     assert_eq!(outdated(), changed);
     html::save(root).expect("a writable folder");
     assert!(outdated().is_empty() && !docs.join("tour/html/disk.html").exists());
+}
+
+#[test]
+fn the_chapters_link_to_no_raw_file() {
+    let mut hits = Vec::new();
+    for entry in fs::read_dir(root().join("docs/tour/html")).expect("a folder").flatten() {
+        let name = entry.file_name().display().to_string();
+        if name.starts_with(|c: char| c.is_ascii_digit()) {
+            let page = fs::read_to_string(entry.path()).expect("a page");
+            let raw = page.split('"').filter(|part| part.starts_with("../../../"));
+            hits.extend(raw.map(|link| format!("{name}: {link}")));
+        }
+    }
+    assert_none(&hits, "`cargo tour` only renders Markdown and Rust");
+}
+
+/// Renders a workspace whose tour has these links, and whose only source is `log.rs`.
+fn rendered(links: &str, code: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::create_dir_all(dir.path().join("docs/tour")).expect("a folder");
+    fs::write(dir.path().join("docs/tour/1-log.md"), links).expect("a file");
+    fs::write(dir.path().join("log.rs"), code).expect("a file");
+    html::save(dir.path()).expect("a writable folder");
+    dir
+}
+
+#[test]
+fn a_page_of_code_keeps_its_source_as_text_and_follows_it() {
+    const PAGE: &str = "docs/tour/html/code/log.rs.html";
+    let code = "// </ol><script>&lt;\n\nlet a = \"<b>{{path}}\n/*style*/\";\n";
+    let dir = rendered("[a](../../log.rs#L3-L4) [b](../../log.rs#L3) [c](../../log.rs#<b>)", code);
+
+    let page = fs::read_to_string(dir.path().join(PAGE)).expect("a page");
+    let expected = "<ol><li><i>// &lt;/ol>&lt;script>&amp;lt;</i>\n<li>\n\
+        <li><a id=\"L3\"></a><a id=\"L3-L4\"></a><b>let</b> a = \"&lt;b>{{path}}\n\
+        <li>/*style*/\";\n</ol>\n";
+    assert!(page.ends_with(expected) && page.matches("<b>").count() == 1, "{page}");
+
+    fs::write(dir.path().join("log.rs"), code.replace("//", "///")).expect("a file");
+    assert_eq!(html::outdated(dir.path()), Ok(vec![PAGE.to_owned()]));
+}
+
+#[test]
+fn a_link_that_names_an_item_leads_to_its_definition() {
+    let code = "// fn get\nstruct Log;\nimpl Logs {\n    fn get() {}\n}\n\
+        impl<T> Log<T> {\n    fn get_all() {}\n    pub fn get() {}\n}\n";
+    for (item, anchor) in [("Log", "#L2"), ("get", "#L4"), ("Log::get", "#L8"), ("log.rs", "")] {
+        let dir = rendered(&format!("[`{item}` and more](../../log.rs)"), code);
+        let page = fs::read_to_string(dir.path().join("docs/tour/html/1-log.html")).expect(item);
+        assert!(page.contains(&format!("href=\"code/log.rs.html{anchor}\"")), "{item}");
+    }
 }
 
 #[test]

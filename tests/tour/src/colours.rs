@@ -6,18 +6,22 @@ const KEYWORDS: &str = "as break const continue crate dyn else enum false fn for
     match mod move mut pub ref return self Self static struct super trait true type use where while";
 
 /// Returns code as HTML, with the classes of `prose.css`.
-pub(crate) fn rust(mut code: &str) -> String {
-    let mut html = String::new();
-    while !code.is_empty() {
+pub(crate) fn rust(code: &str) -> String {
+    let pieces = tokens(code).map(|(token, class)| match class {
+        Some(class) => format!("<span class=\"{class}\">{}</span>", escape(token)),
+        None => escape(token),
+    });
+    pieces.collect()
+}
+
+/// Splits code into its tokens, each with its class. Every space is a token too.
+pub(crate) fn tokens(mut code: &str) -> impl Iterator<Item = (&str, Option<&'static str>)> {
+    std::iter::from_fn(move || {
         let (length, class) = first_token(code);
         let (token, rest) = code.split_at(length);
-        html += &match class {
-            Some(class) => format!("<span class=\"{class}\">{}</span>", escape(token)),
-            None => escape(token),
-        };
         code = rest;
-    }
-    html
+        (!token.is_empty()).then_some((token, class))
+    })
 }
 
 /// Returns the length in bytes and the class of the token with which some code begins.

@@ -5,6 +5,7 @@
 //! anchor: we look for the lines that are most like it. So the source needs no markers, and any line
 //! may change or move. An empty block gets exactly the lines that its link names.
 
+mod code;
 mod colours;
 pub mod html;
 pub mod markdown;

@@ -56,8 +56,6 @@ pub fn render(text: &str, how: Headings, mut relocate: impl FnMut(&str) -> Strin
             }
             Event::Text(caption) if let Some(lines) = line_numbers(caption) => {
                 excerpt = Some(lines);
-                // From the disk, a browser can't go to a line.
-                *caption = format!("{caption} (opens the whole file)").into();
             }
             _ => {}
         }
@@ -106,6 +104,22 @@ pub(crate) fn links(text: &str) -> impl Iterator<Item = String> {
         Event::Start(Tag::Link { dest_url, .. }) => Some(dest_url.into_string()),
         _ => None,
     })
+}
+
+/// Adds anchors to the links whose text begins with code. `anchor_of` gets the address and that code.
+pub(crate) fn with_anchors(text: &str, anchor_of: impl Fn(&str, &str) -> Option<String>) -> String {
+    let events = Vec::from_iter(parse(text).into_offset_iter());
+    let mut anchored = text.to_owned();
+    // Going backwards keeps the remaining offsets valid.
+    for pair in events.windows(2).rev() {
+        if let [(Event::Start(Tag::Link { dest_url, .. }), link), (Event::Code(code), _)] = pair
+            && text[link.clone()].ends_with(&format!("({dest_url})"))
+            && let Some(anchor) = anchor_of(dest_url, code)
+        {
+            anchored.insert_str(link.end - 1, &anchor);
+        }
+    }
+    anchored
 }
 
 /// Returns text as the contents of an element.

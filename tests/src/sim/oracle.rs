@@ -8,7 +8,7 @@
 //! | 4 | a committed entry has the same term on every store | Log Matching | every event |
 //! | 5 | a committed entry never changes its term or content | State Machine Safety | every event and apply |
 //! | 6 | a new leader has every committed entry | Leader Completeness | every event |
-//! | 7 | the voters that lack a committed entry on their disks can't elect a leader, and are a minority if any majority can | §5.3, T§10.2.1 | every event |
+//! | 7 | no voter that lacks a committed entry on its disk can win with its log, and such voters are a minority if any majority can elect | §5.3, §5.4, T§10.2.1 | every event |
 //! | 8 | `compacted ≤ applied ≤ commit ≤ last` [^1] | | every event |
 //! | 9 | messages only promise durable data | P1; `shadow` | every message |
 //! | 10 | stores with the same applied index have the same state | State Machine Safety | every `state_every` indexes |
@@ -77,12 +77,13 @@ pub(crate) fn broken_region(text: &str) -> Option<RegionId> {
 }
 
 /// Checks that every later leader must have a committed entry. This asks the core who can elect, but
-/// never what it may commit, since that is under test.
+/// never what it may commit, since that is under test. `last` returns the end of a voter's synced log.
 fn check_commit(
     region: RegionId,
     id: LogId,
     half: &Majority,
     has: impl Fn(NodeId) -> bool,
+    last: impl Fn(NodeId) -> Option<LogId>,
 ) -> Result<(), String> {
     let voters = half.voters();
     let (holding, lacking): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|it| has(**it));
@@ -90,11 +91,18 @@ fn check_commit(
         |some: &[NodeId]| half.vote_result(|it| Some(some.contains(&it))) == VoteResult::Won;
     let plain = voters.len() / 2 + 1;
 
+    // A voter with the entry still votes for a log that ends in a later term (§5.4.1, Figure 8).
+    let rival = lacking.iter().filter_map(|it| Some((last(*it)?, *it))).max();
+    let rival = rival.map(|(end, rival)| {
+        let grants = |it: &NodeId| !has(*it) || last(*it).is_some_and(|own| own <= end);
+        (rival, end, Vec::from_iter(voters.iter().copied().filter(grants)))
+    });
+
+    let survival = "a commit must survive every election";
     let (rule, why) = if elects(&lacking) {
-        (
-            "a commit must survive every election",
-            format!("{lacking:?} can elect a leader without it"),
-        )
+        (survival, format!("{lacking:?} can elect a leader without it"))
+    } else if let Some((rival, end, votes)) = rival.filter(|(.., votes)| elects(votes)) {
+        (survival, format!("{votes:?} can elect {rival:?}, whose log ends with {end} and lacks it"))
     } else if holding.len() < plain && voters.windows(plain).all(elects) {
         ("a commit needs a majority of disks", format!("the voters are {voters:?}"))
     } else {
@@ -431,16 +439,17 @@ impl Oracles {
         let is_in_tail = self.tails.get(&region).is_some_and(|end| id <= *end);
         self.tail_entries += u64::from(is_in_tail);
 
-        let has = |voter: NodeId| {
+        let disk = |voter: NodeId| {
             let store = stores_of.get(&(region, voter)).map_or(voter.get(), |store| store.0);
-            let disk = usize::try_from(store - 1).ok().and_then(|at| disks.get(at));
-            disk.is_some_and(|disk| disk.has_had(region, id))
+            usize::try_from(store - 1).ok().and_then(|at| disks.get(at))
         };
+        let has = |voter| disk(voter).is_some_and(|disk| disk.has_had(region, id));
+        let last = |voter| Some(disk(voter)?.synced(region)?.last_id());
         // Use the membership known to the first store that considers the entry committed (i.e. the
         // leader).
         for half in [&members.voters.incoming, &members.voters.outgoing] {
             if !half.is_empty() && !is_in_tail {
-                check_commit(region, id, half, has)?;
+                check_commit(region, id, half, has, last)?;
             }
         }
         log.push(Committed { term: id.term, by, content: None });
@@ -687,6 +696,23 @@ mod tests {
             "region 7 breaks a rule (State Machine Safety): the newly committed entry 1@3 takes \
              the place of 1@2, which was committed in term 2"
         );
+    }
+
+    /// Figure 8 (c) and (e): n1, n2 and n3 have entry 2@2, and the log of n5 ends in term 3.
+    #[test]
+    fn a_commit_fails_if_a_voter_without_it_has_a_log_that_can_win() {
+        let commit = |logs: [&[Term]; 5]| {
+            let disks = logs.map(Shadow::with_log);
+            let mut members = Membership::default();
+            members.voters.incoming = (1..=5).filter_map(NodeId::new).collect();
+            let mut oracles = Oracles::default();
+            oracles.on_restore(LogId::new(1, 1));
+            oracles.on_commit(RegionId::FIRST, LogId::new(2, 2), 4, &members, &disks.each_ref())
+        };
+        let why = commit([&[1, 2, 4], &[1, 2], &[1, 2], &[1], &[1, 3]]).unwrap_err();
+        assert!(why.contains("[n2, n3, n4, n5] can elect n5, whose log ends with 2@3"), "{why}");
+        assert_eq!(commit([&[1, 2, 4], &[1, 2, 4], &[1, 2, 4], &[1], &[1, 3]]), Ok(()));
+        assert_eq!(commit([&[1, 2, 4], &[1, 2], &[1, 2], &[1], &[1, 1, 1]]), Ok(()));
     }
 
     #[test]

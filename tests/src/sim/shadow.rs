@@ -28,6 +28,10 @@ impl ShadowGroup {
         self.compacted.index + self.terms.len() as u64
     }
 
+    pub(super) fn last_id(&self) -> LogId {
+        self.terms.back().map_or(self.compacted, |term| LogId::new(*term, self.last()))
+    }
+
     pub(super) fn compacted(&self) -> LogId {
         self.compacted
     }
@@ -274,6 +278,14 @@ mod tests {
     use raft::{Entries, Entry, NodeId, Run};
 
     const REGION: RegionId = RegionId::FIRST;
+
+    impl Shadow {
+        /// Returns a disk whose first region has entries of these terms.
+        pub(in crate::sim) fn with_log(terms: &[Term]) -> Shadow {
+            let group = ShadowGroup { terms: terms.to_vec().into(), ..ShadowGroup::default() };
+            Shadow { synced: [(REGION, group)].into(), ..Shadow::default() }
+        }
+    }
 
     fn entries(term: Term, first: Index, count: usize) -> Entries {
         Run::new(term, first, vec![Entry::default(); count]).map(Entries::from).expect("not empty")

@@ -33,7 +33,7 @@ pub enum FileVerdict {
     Rewritten,
     /// Something is wrong.
     Failed {
-        /// The first failure.
+        /// See [`ScriptOutcome::first`].
         first: ScriptFailure,
         others: usize,
     },

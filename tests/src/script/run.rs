@@ -25,8 +25,9 @@ use crate::record::Recorder;
 pub struct ScriptOutcome {
     /// The number of commands, or 0 if the script is invalid.
     pub directives: usize,
+    /// The violation that has ended the script, or else the first failure.
     pub first: Option<ScriptFailure>,
-    /// The number of further failures.
+    /// The number of other failures.
     pub others: usize,
     /// The script with its actual output, if that's different.
     pub rewritten: Option<String>,
@@ -166,6 +167,9 @@ impl Runner {
                 }
                 Err(fatal) => {
                     self.is_violated = fatal.is_violation;
+                    // A changed output may be harmless, so it must not hide a violation.
+                    outcome.others +=
+                        usize::from(outcome.first.take_if(|_| fatal.is_violation).is_some());
                     outcome.fail(self.failure(directive, &fatal));
                     break;
                 }
@@ -277,6 +281,15 @@ mod tests {
             rewritten,
             text.replace("Lost", "Won").replace("vote\n----\n\n", "vote\n----\nVoteWon\n\n")
         );
+    }
+
+    #[test]
+    fn a_violation_is_shown_in_place_of_earlier_mismatches() {
+        let text = "add-nodes 1 voters=(1) index=3\nadd-nodes 1 voters=(2) index=3\ncampaign 1\n\
+                    campaign 2\nstabilize\n";
+        let outcome = run(&text.replace('\n', "\n----\nsomething else\n\n"));
+        assert!(outcome.first.unwrap().what.contains("safety is broken"));
+        assert_eq!(outcome.others, 4);
     }
 
     #[test]

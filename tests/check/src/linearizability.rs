@@ -24,6 +24,8 @@ use std::fmt::{self, Debug};
 use std::hash::Hash;
 use std::rc::Rc;
 
+use crate::time::Time;
+
 /// How operations behave when they're executed one after another.
 pub trait Model {
     type Op: Clone + Eq + Debug;
@@ -69,11 +71,13 @@ pub struct History<O, A> {
     calls: Vec<RecordedCall<O, A>>,
     /// Incremented for each call and each result.
     moment: u64,
+    /// See [`History::origin`].
+    origins: HashMap<u64, (u64, Time)>,
 }
 
 impl<O, A> Default for History<O, A> {
     fn default() -> History<O, A> {
-        History { calls: Vec::new(), moment: 0 }
+        History { calls: Vec::new(), moment: 0, origins: HashMap::new() }
     }
 }
 
@@ -93,6 +97,16 @@ impl<O, A> History<O, A> {
             outcome: CallOutcome::Unknown,
         });
         id
+    }
+
+    /// Notes to which node an operation was last sent, and when. Only for error messages.
+    pub fn sent(&mut self, call: CallId, node: u64, at: Time) {
+        self.origins.insert(self.calls[call.0].invoked, (node, at));
+    }
+
+    /// Returns what [`History::sent`] has noted for the operation with this [`RecordedCall::invoked`].
+    pub fn origin(&self, invoked: u64) -> Option<(u64, Time)> {
+        self.origins.get(&invoked).copied()
     }
 
     /// Records the result of an operation. Without this, it counts as unknown.
@@ -201,6 +215,8 @@ pub struct Violation {
     pub stuck: Vec<String>,
     /// The last few calls in the order.
     pub before: Vec<String>,
+    /// If one of the next operations is a stale read: when it and the write that it misses were invoked.
+    pub stale: Option<[u64; 2]>,
 }
 
 impl fmt::Display for Violation {
@@ -506,9 +522,31 @@ impl<'a, M: Model> Search<'a, M> {
             placed: answered.len(),
             answered: self.answered,
             state: format!("{state:?}"),
+            stale: next.iter().find_map(|&at| self.stale(at, order)),
             stuck: next.into_iter().map(|at| self.describe(at, Some(state))).collect(),
             before: order[shown..].iter().map(|&at| self.describe(at, None)).collect(),
         }
+    }
+
+    /// Checks whether a read has returned an earlier state of `order`, which was already outdated
+    /// when the read began. See [`Violation::stale`].
+    fn stale(&self, read: usize, order: &[usize]) -> Option<[u64; 2]> {
+        let SearchStep { call, answered, .. } = self.steps_of[read];
+        let (_, answer) = answered.filter(|(_, answer)| self.model.is_read(&call.op, answer))?;
+        let fits = |state: &M::State| self.model.apply(&mut state.clone(), &call.op) == *answer;
+
+        let (mut state, mut missed) = (self.model.begin(), &order[..0]);
+        for (position, &at) in order.iter().enumerate() {
+            if fits(&state) {
+                missed = &order[position..];
+            }
+            self.model.apply(&mut state, &self.steps_of[at].call.op);
+        }
+
+        let is_earlier =
+            |at: &usize| self.steps_of[*at].answered.is_some_and(|(end, _)| end < call.invoked);
+        let is_stale = !fits(&state) && missed.iter().any(is_earlier);
+        is_stale.then(|| [call.invoked, self.steps_of[missed[0]].call.invoked])
     }
 
     fn describe(&self, at: usize, state: Option<&M::State>) -> String {

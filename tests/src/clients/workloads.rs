@@ -6,11 +6,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kv_db::{Answer, Cf, Condition, Op, OpResult, Request, Response};
+use raftstore::StoreId;
 
 use crate::clients::{LateAnswer, TestClient};
 use crate::linearizability::CallId;
 use crate::linearizability::lists::{AppendOutcome, Lists, OpId};
 use crate::linearizability::store::RequestHistory;
+use crate::time::Time;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterTally {
@@ -110,6 +112,12 @@ impl TestClient for ListClient {
         // Both are in the same request, so the read must see exactly this append.
         self.read = Some(lists.read(&key));
         Some(Request::new(vec![append, Op::get(key)]))
+    }
+
+    fn sent(&mut self, to: StoreId, now: Time) {
+        for op in self.append.into_iter().chain(self.read) {
+            self.lists.borrow_mut().sent(op, to, now);
+        }
     }
 
     fn told(&mut self, answer: &Answer) -> Result<(), String> {
@@ -392,6 +400,12 @@ impl TestClient for SharedClient {
         let call = self.history.borrow_mut().invoke(self.number, request.clone());
         self.waits = Some((call, request.clone()));
         Some(request)
+    }
+
+    fn sent(&mut self, to: StoreId, now: Time) {
+        if let Some((call, _)) = self.waits {
+            self.history.borrow_mut().sent(call, to.0, now);
+        }
     }
 
     fn told(&mut self, answer: &Answer) -> Result<(), String> {

@@ -4,6 +4,7 @@ use raft::RoleKind;
 use raftstore::store::RegionStatus;
 use raftstore::{Region, RegionId, StoreId};
 
+use super::report::Failure;
 use super::{Cluster, ClusterBackend};
 
 /// # Comparing stores
@@ -51,8 +52,9 @@ impl Cluster {
     fn must_agree_in(&mut self, regions: fn(&mut Cluster) -> Option<Vec<Region>>) {
         let what = "all running stores to apply the same entries";
         for (id, hashes) in self.wait_in_each(what, regions, Cluster::hashes) {
-            let are_equal = hashes.windows(2).all(|two| two[0].1 == two[1].1);
-            assert!(are_equal, "states differ in region {id}: {hashes:x?}");
+            if hashes.windows(2).any(|two| two[0].1 != two[1].1) {
+                self.fail(Failure::new(&format!("states differ in region {id}: {hashes:x?}")));
+            }
         }
     }
 

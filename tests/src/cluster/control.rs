@@ -17,7 +17,7 @@ pub struct Patience {
     pub request: Time,
     /// For anything that should happen eventually.
     pub must: Time,
-    /// The interval at which to check a condition.
+    /// The interval at which to check a condition. A simulation also checks it after its events.
     pub poll: Time,
 }
 
@@ -278,7 +278,16 @@ impl {
             if self.now() >= deadline {
                 return None;
             }
-            self.run_until(deadline.min(self.now() + self.patience.poll.max(1)));
+
+            // Time must pass even if `look` causes events.
+            let (now, next) = (self.now(), self.back.next_event_at().unwrap_or(Time::MAX));
+            let latest = deadline.min(now + self.patience.poll.max(1));
+            self.run_until(next.max(now + 1).min(latest));
+            // Several events may be due at that time.
+            while let Some(due) = self.back.next_event_at().filter(|due| *due <= self.now()) {
+                self.back.advance(due);
+                self.check();
+            }
         }
     }
 

@@ -7,8 +7,9 @@ use kv_db::{Answer, Error, KvCallback, Request, Response, Session};
 use parking_lot::Mutex;
 use raftstore::{RegionId, StoreId};
 
+use super::recording::describe_request;
 use crate::linearizability::store::{RequestHistory, check, check_with_log};
-use crate::linearizability::{CallOutcome, Judgement, RecordedCall};
+use crate::linearizability::{CallOutcome, Judgement, RecordedCall, describe_call, stale_read};
 
 /// For each group of keys that needs a search.
 const STEPS_MAX: u64 = 10_000_000;
@@ -56,8 +57,9 @@ impl AttemptHistory {
             if let Some(log) = log.as_ref().filter(|_| may_be_bypassed && !has_split) {
                 add_unrecorded(&mut history, log, &attempts);
             }
-            let checked = add_calls(&mut history, &attempts)
-                .and_then(|()| check_with_log(&history, log.as_deref(), STEPS_MAX).into_result());
+            let checked = add_calls(&mut history, &attempts).and_then(|()| {
+                verdict(&history, check_with_log(&history, log.as_deref(), STEPS_MAX))
+            });
             // After a split, this is the history of all regions.
             checked
                 .map_err(|why| if has_split { why } else { format!("region {region}: {why}") })?;
@@ -95,6 +97,20 @@ impl AttemptHistory {
             callback.answer(answer);
         })
     }
+}
+
+/// Like [`Judgement::into_result`], but begins with the stale read, if there is one.
+pub(crate) fn verdict(history: &RequestHistory, judgement: Judgement) -> Result<(), String> {
+    let describe = |invoked| {
+        let call = history.calls().iter().find(|call| call.invoked == invoked)?;
+        Some(describe_call(&describe_request(&call.op), history.origin(invoked)))
+    };
+    if let Judgement::Violation(why) = &judgement
+        && let Some([Some(read), Some(write)]) = why.stale.map(|calls| calls.map(describe))
+    {
+        return Err(format!("not linearizable: {}\n{why}", stale_read(&read, &write)));
+    }
+    judgement.into_result()
 }
 
 /// Adds the writes in the log that no recorded request explains, as calls without an answer.

@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use super::forward::forward;
 use super::history::AttemptHistory;
 use super::journal::{self, Journal, PendingPage, Simulation};
 use super::report::{Failure, StoreSight, report};
-use super::{ClusterBackend, LogSight, SimCluster, StopMode};
+use super::{ClusterBackend, LogSight, SeedFailure, SimCluster, StopMode};
 use crate::filter::MessageFilter;
 use crate::sim::oracle::broken_region;
 use crate::time::{Time, span};
@@ -40,6 +41,8 @@ pub(super) struct Recorded {
     had_split: bool,
     /// A filter may delay forwarded requests.
     pub(super) delays_packets: bool,
+    /// A seed of [`crate::chaos`] is running, which measures no waits and writes its own report.
+    pub(super) is_in_seed: bool,
     /// The test has been told of a failure of the stores.
     is_failure_seen: Cell<bool>,
     /// The stores as they were before the final check stopped them.
@@ -70,6 +73,7 @@ impl Recorded {
             known,
             had_split: false,
             delays_packets: false,
+            is_in_seed: false,
             is_failure_seen: Cell::new(false),
             last_sights: None,
             used_keys: BTreeMap::new(),
@@ -118,6 +122,11 @@ impl Recorded {
         self.back.sim_mut().is_some()
     }
 
+    /// Returns the time of the next simulated event, if a wait should check its condition then.
+    pub(super) fn next_event_at(&mut self) -> Option<Time> {
+        self.back.sim_mut().filter(|_| !self.is_in_seed)?.world().next_event_at()
+    }
+
     pub(super) fn has_split(&self) -> bool {
         let statuses = self.stores().into_iter().filter_map(|id| self.status(id, RegionId::FIRST));
         statuses.into_iter().any(|status| status.region.epoch.version > 1)
@@ -151,12 +160,17 @@ impl Recorded {
         });
     }
 
-    /// Returns the report of a failed test, and its page.
+    /// Returns the report of a failed test, and its page. In a seed, unwinds to [`super::run_seed`] instead.
     pub(super) fn explain(
         &mut self,
         failure: Failure<'_>,
         region: RegionId,
     ) -> (String, PendingPage<'_>) {
+        if self.is_in_seed {
+            // Unlike a panic, this prints nothing.
+            resume_unwind(Box::new(SeedFailure(failure.what.to_owned())));
+        }
+
         let region = broken_region(failure.what).unwrap_or(region);
         let stores = self.last_sights.take().unwrap_or_else(|| self.sights(region));
         let obstacles = self.obstacles();

@@ -20,6 +20,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
+use raftstore::StoreId;
+
+use super::{describe_call, stale_read};
+use crate::time::Time;
 
 pub const TOKEN_BYTES: usize = 8;
 
@@ -49,51 +53,49 @@ struct ListOp {
     key: usize,
     token: Option<u32>,
     outcome: ListOutcome,
+    /// The store to which it was last sent, and when.
+    origin: Option<(u64, Time)>,
 }
 
+/// Each operation is named as in the replay, with its store and time if those are known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListViolation {
     /// The list contains something that was never appended to it.
     Phantom { key: Bytes, token: Bytes },
     /// The same token is in the list twice.
-    Twice { key: Bytes, op: OpId },
+    Twice { op: String },
     /// An acknowledged append is missing.
-    Lost { key: Bytes, op: OpId },
+    Lost { op: String },
     /// An append was refused, but executed anyway.
-    RefusedButDone { key: Bytes, op: OpId },
+    RefusedButDone { op: String },
     /// The position returned for an append is wrong.
-    WrongLength { key: Bytes, op: OpId, told: u64, is: u64 },
+    WrongLength { op: String, told: u64, is: u64 },
     /// A read has returned something that isn't a prefix of the list.
-    NeverSo { key: Bytes, op: OpId },
-    /// An operation doesn't see something that was acknowledged before it started.
-    Stale {
-        key: Bytes,
-        op: OpId,
-        position: u64,
-        /// The minimum position.
-        floor: u64,
-    },
+    NeverSo { op: String },
+    /// A read doesn't see an append that was acknowledged or read before it started.
+    Stale { op: String, missed: String },
+    /// An append precedes such an append in the list.
+    Reordered { op: String, missed: String },
 }
 
+/// The kind comes before the first quote, since the simulator groups its failures by those words.
 impl fmt::Display for ListViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ListViolation::Phantom { key, token } => {
-                write!(f, "{key:?}: {token:?} was never appended")
+                let (key, token) = (key.escape_ascii(), token.escape_ascii());
+                write!(f, "a value that was never appended: \"{token}\" is in \"{key}\"")
             }
-            ListViolation::Twice { key, op } => write!(f, "{key:?}: {op:?} was applied twice"),
-            ListViolation::Lost { key, op } => write!(f, "{key:?}: acknowledged {op:?} is lost"),
-            ListViolation::RefusedButDone { key, op } => {
-                write!(f, "{key:?}: {op:?} was refused, and took effect")
+            ListViolation::Twice { op } => write!(f, "a write is applied twice: {op}"),
+            ListViolation::Lost { op } => write!(f, "an acknowledged write is lost: {op}"),
+            ListViolation::RefusedButDone { op } => write!(f, "a refused write is applied: {op}"),
+            ListViolation::WrongLength { op, told, is } => {
+                write!(f, "a wrong length: {op} returns {told} instead of {is}")
             }
-            ListViolation::WrongLength { key, op, told, is } => {
-                write!(f, "{key:?}: {op:?} was told length {told}, it is {is}")
-            }
-            ListViolation::NeverSo { key, op } => {
-                write!(f, "{key:?}: {op:?} read what never was there")
-            }
-            ListViolation::Stale { key, op, position, floor } => {
-                write!(f, "{key:?}: {op:?} is at {position}, but began after {floor}")
+            ListViolation::NeverSo { op } => write!(f, "a read of what never was there: {op}"),
+            ListViolation::Stale { op, missed } => f.write_str(&stale_read(op, missed)),
+            ListViolation::Reordered { op, missed } => {
+                write!(f, "writes out of order: {op} is applied before the earlier {missed}")
             }
         }
     }
@@ -148,7 +150,7 @@ impl Lists {
             self.keys.len() - 1
         });
         let id = OpId(self.ops.len());
-        self.ops.push(ListOp { key, token, outcome: ListOutcome::Pending });
+        self.ops.push(ListOp { key, token, outcome: ListOutcome::Pending, origin: None });
         self.moments.push(ListMoment::Invoked(id));
         id
     }
@@ -162,6 +164,11 @@ impl Lists {
 
     pub fn read(&mut self, key: &Bytes) -> OpId {
         self.invoke(key, None)
+    }
+
+    /// Notes where and when an operation was sent. Only for error messages.
+    pub fn sent(&mut self, op: OpId, to: StoreId, at: Time) {
+        self.ops[op.0].origin = Some((to.0, at));
     }
 
     fn returned(&mut self, op: OpId, outcome: ListOutcome) {
@@ -213,9 +220,8 @@ impl Lists {
             self.place_appends(number, list, &mut positions)?;
         }
         for (number, op) in self.ops.iter().enumerate() {
-            let key = &self.keys[op.key];
-            let list = lists.get(key).unwrap_or(&empty);
-            check_outcome(key, OpId(number), op, list, positions.get(&number).copied())?;
+            let list = lists.get(&self.keys[op.key]).unwrap_or(&empty);
+            self.check_outcome(number, list, positions.get(&number).copied())?;
         }
         self.check_times(&positions)
     }
@@ -238,8 +244,7 @@ impl Lists {
             let op = self.ops.get(number as usize).filter(|op| op.token == Some(number));
             op.filter(|op| op.key == key).ok_or_else(phantom)?;
             if positions.insert(number as usize, at as u64 + 1).is_some() {
-                let op = OpId(number as usize);
-                return Err(ListViolation::Twice { key: self.keys[key].clone(), op });
+                return Err(ListViolation::Twice { op: self.describe(number as usize) });
             }
         }
         Ok(())
@@ -261,40 +266,54 @@ impl Lists {
             match moment {
                 ListMoment::Returned(_) => *floor = position.max(*floor),
                 ListMoment::Invoked(_) if position < *floor + u64::from(op.token.is_some()) => {
-                    let key = self.keys[op.key].clone();
-                    return Err(ListViolation::Stale { key, op: id, position, floor: *floor });
+                    let is_floor =
+                        |it: &(&usize, &u64)| self.ops[*it.0].key == op.key && it.1 == floor;
+                    let (missed, _) =
+                        positions.iter().find(is_floor).expect("an append has each position");
+                    let (is_read, op, missed) =
+                        (op.token.is_none(), self.describe(id.0), self.describe(*missed));
+                    return Err(match is_read {
+                        true => ListViolation::Stale { op, missed },
+                        false => ListViolation::Reordered { op, missed },
+                    });
                 }
                 ListMoment::Invoked(_) => {}
             }
         }
         Ok(())
     }
-}
 
-/// Compares the result of an operation with the final list.
-fn check_outcome(
-    key: &Bytes,
-    id: OpId,
-    op: &ListOp,
-    list: &Bytes,
-    position: Option<u64>,
-) -> Result<(), ListViolation> {
-    let key = || key.clone();
-    match (&op.outcome, position) {
-        (ListOutcome::Length(_), None) => Err(ListViolation::Lost { key: key(), op: id }),
-        (ListOutcome::Length(told), Some(at)) if *told != at * TOKEN_BYTES as u64 => {
-            let is = at * TOKEN_BYTES as u64;
-            Err(ListViolation::WrongLength { key: key(), op: id, told: *told, is })
+    /// Compares the result of an operation with the final list.
+    fn check_outcome(
+        &self,
+        number: usize,
+        list: &Bytes,
+        position: Option<u64>,
+    ) -> Result<(), ListViolation> {
+        let op = || self.describe(number);
+        match (&self.ops[number].outcome, position) {
+            (ListOutcome::Length(_), None) => Err(ListViolation::Lost { op: op() }),
+            (ListOutcome::Length(told), Some(at)) if *told != at * TOKEN_BYTES as u64 => {
+                let is = at * TOKEN_BYTES as u64;
+                Err(ListViolation::WrongLength { op: op(), told: *told, is })
+            }
+            (ListOutcome::Refused, Some(_)) => Err(ListViolation::RefusedButDone { op: op() }),
+            (ListOutcome::Read(read), _)
+                if read.len() % TOKEN_BYTES != 0 || !list.starts_with(read) =>
+            {
+                Err(ListViolation::NeverSo { op: op() })
+            }
+            _ => Ok(()),
         }
-        (ListOutcome::Refused, Some(_)) => {
-            Err(ListViolation::RefusedButDone { key: key(), op: id })
+    }
+
+    fn describe(&self, number: usize) -> String {
+        let ListOp { key, token, origin, .. } = self.ops[number];
+        let key = self.keys[key].escape_ascii();
+        match token {
+            Some(token) => describe_call(&format!("append {key} {token:07x};"), origin),
+            None => describe_call(&format!("get {key}"), origin),
         }
-        (ListOutcome::Read(read), _)
-            if read.len() % TOKEN_BYTES != 0 || !list.starts_with(read) =>
-        {
-            Err(ListViolation::NeverSo { key: key(), op: id })
-        }
-        _ => Ok(()),
     }
 }
 

@@ -34,7 +34,7 @@ fn a_lost_append_is_found() {
     let kept = list.len();
     append(&mut history, &mut list);
     let lost = verdict(&history, &list[..kept]);
-    assert_eq!(lost, Err(ListViolation::Lost { key: key(), op: OpId(1) }));
+    assert_eq!(lost, Err(ListViolation::Lost { op: history.describe(1) }));
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn an_append_applied_twice_is_found() {
     let (mut history, mut list) = (Lists::new(), Vec::new());
     append(&mut history, &mut list);
     list.extend(list.clone());
-    assert_eq!(verdict(&history, &list), Err(ListViolation::Twice { key: key(), op: OpId(0) }));
+    assert_eq!(verdict(&history, &list), Err(ListViolation::Twice { op: history.describe(0) }));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn refused_appends_must_be_absent_and_unknown_ones_may_be() {
     history.appended(refused, AppendOutcome::Refused);
     assert_eq!(verdict(&history, b""), Ok(()));
     let done = verdict(&history, &token);
-    assert_eq!(done, Err(ListViolation::RefusedButDone { key: key(), op: refused }));
+    assert_eq!(done, Err(ListViolation::RefusedButDone { op: history.describe(refused.0) }));
 
     let mut history = Lists::new();
     let (unknown, token) = history.append(&key());
@@ -99,9 +99,13 @@ fn reads_never_shrink() {
     history.was_read(read, Some(token));
     let read = history.read(&key());
     history.was_read(read, None);
-    let back = verdict(&history, &list);
-    assert_eq!(back, Err(ListViolation::Stale { key: key(), op: read, position: 0, floor: 1 }));
-    assert_eq!(op, OpId(0));
+    history.sent(op, StoreId(1), 100);
+    history.sent(read, StoreId(2), 900);
+    assert_eq!(
+        verdict(&history, &list).unwrap_err().to_string(),
+        "a stale read: \"get k\" (sent to store 2 at 900 us) misses \"append k 0000000;\" (sent to \
+         store 1 at 100 us), which had taken effect before the read began"
+    );
 }
 
 #[test]

@@ -59,7 +59,8 @@ fn requests_to_the_backend_are_judged_as_well() {
     assert_eq!(cluster.check_history(), Ok(()));
 
     cluster.get("k");
-    assert!(violation(cluster).contains("not linearizable"));
+    let why = violation(cluster);
+    assert!(why.contains(r#"not linearizable: a stale read: "get k" misses "set k v""#), "{why}");
 }
 
 #[test]

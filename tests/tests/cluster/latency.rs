@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use harness::cluster::Cluster;
+use harness::cluster::{Cluster, Patience};
 use harness::sim::{NetOptions, SimOptions, Time, ms};
 use kv_db::Op;
 
@@ -91,4 +91,16 @@ fn independent_writes_only_wait_for_the_disk() {
         let half_a_sync = 50 * sync / (sync + ROUND_TRIP);
         assert!(busy <= 108 + half_a_sync && light <= 105, "syncs of {sync} us: {busy}, {light} %");
     }
+}
+
+#[test]
+fn a_wait_ends_as_soon_as_its_condition_holds() {
+    let time_of_a_write = |poll| {
+        let mut cluster = Cluster::sim(3, 1);
+        cluster.run_for(ms(1000));
+        cluster.set_patience(Patience { poll, ..Patience::default() });
+        cluster.must_put("k", "v");
+        cluster.now()
+    };
+    assert_eq!(time_of_a_write(ms(2)), time_of_a_write(1));
 }

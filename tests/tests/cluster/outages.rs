@@ -98,11 +98,14 @@ fn an_abandoned_lock_ends_although_the_leader_keeps_changing() {
     };
 
     // Whether the lock remains depends on the order of a few messages.
-    let abandoned = (0..20).find_map(|seed| {
-        let (mut cluster, left) = interrupt_merge(Cluster::sim(3, seed));
-        (locks(&mut cluster) == 1).then_some((cluster, left))
+    let seed = (0..20).find(|seed| {
+        let (mut cluster, _) = interrupt_merge(Cluster::sim(3, *seed));
+        // A merge that is merely late releases its lock meanwhile.
+        cluster.run_for(TIMEOUT / 2);
+        locks(&mut cluster) == 1
     });
-    let (mut cluster, left) = abandoned.expect("some merge leaves one lock");
+    let seed = seed.expect("some merge leaves one lock");
+    let (mut cluster, left) = interrupt_merge(Cluster::sim(3, seed));
 
     for leader in [S2, S1] {
         assert_eq!(locks(&mut cluster), 1, "before {leader:?} leads");

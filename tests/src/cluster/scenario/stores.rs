@@ -93,6 +93,10 @@ impl<S: TestedState> StateStores<S> {
         self.clients.pending()
     }
 
+    pub(crate) fn next_event_at(&self) -> Option<Time> {
+        self.world.next_event_at()
+    }
+
     pub(crate) fn failure(&self) -> Option<String> {
         self.failure.clone()
     }

@@ -8,76 +8,40 @@
 //! In the ids that end with `t1000`, that many tasks share one thread, and each has one
 //! [`Replica::propose_async`] in flight. An iteration is one proposal of each task.
 
-use std::io::{self, Read, Write};
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use benches::cells::noise;
+use benches::delay::RoundTrip;
 use benches::scratch::Scratch;
+use benches::store::replicas::{self, Count};
 use benches::{self_timed, timed};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use crossbeam::channel::{Sender, unbounded};
-use raftstore::transport::local::Network;
-use raftstore::{Replica, State};
+use raftstore::Replica;
 
 const PAYLOAD: usize = 256;
 const TASKS: usize = 1000;
-const IDS: [u64; 3] = [1, 2, 3];
-
-/// The number of commands so far.
-#[derive(Clone, Default)]
-struct Count(u64);
-
-impl State for Count {
-    type Answer = u64;
-
-    fn apply(&mut self, _: &[u8]) -> u64 {
-        self.0 += 1;
-        self.0
-    }
-
-    fn save(&self, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&self.0.to_le_bytes())
-    }
-
-    fn load(saved: &mut dyn Read) -> io::Result<Count> {
-        let mut count = [0; 8];
-        saved.read_exact(&mut count)?;
-        Ok(Count(u64::from_le_bytes(count)))
-    }
-}
-
-/// Starts the replicas, and waits until each of them has had a command applied.
-fn start(dir: &Path) -> [Replica<Count>; 3] {
-    let network = Network::new();
-    let open = |id: u64| Replica::open_near(dir.join(id.to_string()), id, &IDS, &network);
-    let replicas = IDS.map(|id| open(id).expect("the directory is new"));
-
-    for replica in &replicas {
-        replica.propose("first").expect("a leader is elected");
-    }
-    replicas
-}
 
 fn propose(c: &mut Criterion) {
     let mut group = c.benchmark_group("replica/propose");
     let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
     let payload = noise(PAYLOAD, 1);
+    let start = || replicas::start(dir.path(), &RoundTrip::ZERO.into());
     let mut replicas = None;
 
     for (role, is_leader) in [("leader", true), ("follower", false)] {
         group.throughput(Throughput::Elements(1));
         group.bench_function(BenchmarkId::new(role, format!("p{PAYLOAD}")), |b| {
-            let replica = find(replicas.get_or_insert_with(|| start(dir.path())), is_leader);
+            let replica = find(replicas.get_or_insert_with(start), is_leader);
             b.iter_custom(timed(|| replica.propose(&payload).expect("the cluster is healthy")));
         });
 
         group.throughput(Throughput::Elements(TASKS as u64));
         group.bench_function(BenchmarkId::new(role, format!("p{PAYLOAD}/t{TASKS}")), |b| {
-            let replica = find(replicas.get_or_insert_with(|| start(dir.path())), is_leader);
+            let replica = find(replicas.get_or_insert_with(start), is_leader);
             let task = async |proposals| {
                 for _ in 0..proposals {
                     replica.propose_async(&payload).await.expect("the cluster is healthy");
@@ -91,7 +55,7 @@ fn propose(c: &mut Criterion) {
     group.finish();
 }
 
-fn find(replicas: &[Replica<Count>; 3], is_leader: bool) -> &Replica<Count> {
+fn find(replicas: &[Replica<Count>], is_leader: bool) -> &Replica<Count> {
     let has_role = |replica: &&Replica<Count>| {
         replica.leader().is_some_and(|leader| (leader == replica.id()) == is_leader)
     };

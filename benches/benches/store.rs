@@ -12,6 +12,9 @@
 //! milliseconds, and on the other disks of `BENCH_DISKS`. `benches/README.md` explains those, and
 //! the floor and the limit after each result. `BENCH_STORES` and `BENCH_ROUND_TRIPS` choose other clusters.
 //!
+//! `store/follower` sends one write or one linearizable read at a time to the follower `s`, in the
+//! same clusters as `log/commit`. Its stores are embedded replicas, and always share the disk.
+//!
 //! `store/regions` writes random keys through the router and the storage engine, in a cluster with
 //! one region and in one that has split into 100. There, `mset` and `transfer` span two regions.
 
@@ -24,10 +27,11 @@ use benches::cost::Cost;
 use benches::delay::{Followers, RoundTrip};
 use benches::disks::Disks;
 use benches::scratch::Scratch;
-use benches::self_timed;
 use benches::store::commit::{Rung, WarmStores};
 use benches::store::regions::load::{Load, Shape};
+use benches::store::replicas;
 use benches::store::routes::routes_on;
+use benches::{self_timed, timed};
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, SamplingMode, Throughput,
     criterion_group, criterion_main,
@@ -61,8 +65,15 @@ pub(crate) fn disks(dir: &Path) -> Vec<(Disks, Vec<WriteRoute>)> {
     })
 }
 
-/// Returns the clusters for `disks`, as the environment may choose them.
-fn chosen_clusters(disks: &Disks) -> Result<Vec<Followers>, String> {
+/// Returns the clusters for `disks`, as the environment may choose them. Exits if it is invalid.
+fn chosen_clusters(disks: &Disks) -> Vec<Followers> {
+    parse_clusters(disks).unwrap_or_else(|why| {
+        eprintln!("error: BENCH_STORES or BENCH_ROUND_TRIPS: {why}");
+        std::process::exit(2)
+    })
+}
+
+fn parse_clusters(disks: &Disks) -> Result<Vec<Followers>, String> {
     let mut all = match std::env::var("BENCH_ROUND_TRIPS") {
         Ok(list) => list.split(',').map(str::parse).collect::<Result<_, _>>()?,
         Err(_) => usual_clusters(disks),
@@ -81,12 +92,7 @@ pub(crate) fn usual_clusters(disks: &Disks) -> Vec<Followers> {
 
 /// Returns the cost of each benchmark that has run, by its id.
 pub(crate) fn commit(c: &mut Criterion) -> BTreeMap<String, Cost> {
-    commit_over(c, 0.0, |disks| {
-        chosen_clusters(disks).unwrap_or_else(|why| {
-            eprintln!("error: BENCH_STORES or BENCH_ROUND_TRIPS: {why}");
-            std::process::exit(2)
-        })
-    })
+    commit_over(c, 0.0, chosen_clusters)
 }
 
 /// Like [`commit`], but each sample covers at least this share of the time between two compactions,
@@ -133,12 +139,7 @@ fn commit_on(
         let start = |route| {
             WarmStores::start(rung, dir, disks, route, followers.clone(), noise(PAYLOAD, 1))
         };
-        let size = if followers.stores() == 3 {
-            String::new()
-        } else {
-            format!("/n{}", followers.stores())
-        };
-        let suffix = size + &followers.suffix() + &disks.suffix();
+        let suffix = suffix(followers) + &disks.suffix();
         let routes = if is_plain { &routes[..] } else { &routes[..1] };
         // One cluster at a time, or its checkpoint would disturb the next one.
         for &route in routes {
@@ -171,6 +172,41 @@ fn commit_on(
 
     group.finish();
     costs
+}
+
+/// Returns the part of an id that names a cluster, such as `/n5/rtt1:20:20:20`.
+fn suffix(followers: &Followers) -> String {
+    match followers.stores() {
+        3 => followers.suffix(),
+        stores => format!("/n{stores}{}", followers.suffix()),
+    }
+}
+
+fn follower(c: &mut Criterion) {
+    let mut group = c.benchmark_group("store/follower");
+    group.sampling_mode(SamplingMode::Flat).throughput(Throughput::Elements(1));
+    let payload = noise(PAYLOAD, 1);
+
+    for followers in chosen_clusters(&Disks::Shared) {
+        let dir = Scratch::create(env!("CARGO_TARGET_TMPDIR"));
+        let start = || replicas::start(dir.path(), &followers);
+        let mut stores = None;
+
+        // One follower stands for all that have its round trip.
+        let times = followers.round_trips();
+        for at in (0..times.len()).filter(|&at| !times[..at].contains(&times[at])) {
+            let parameter = format!("s{}{}", at + 2, suffix(&followers));
+            group.bench_function(BenchmarkId::new("write", &parameter), |b| {
+                let store = &stores.get_or_insert_with(start)[at + 1];
+                b.iter_custom(timed(|| store.propose(&payload).expect("the cluster is healthy")));
+            });
+            group.bench_function(BenchmarkId::new("read", &parameter), |b| {
+                let store = &stores.get_or_insert_with(start)[at + 1];
+                b.iter_custom(timed(|| store.read(|_| ()).expect("the cluster is healthy")));
+            });
+        }
+    }
+    group.finish();
 }
 
 fn regions(c: &mut Criterion) {
@@ -221,6 +257,6 @@ criterion_group! {
         .measurement_time(Duration::from_secs(2))
         .nresamples(10_000)
         .sample_size(10);
-    targets = commit, regions
+    targets = commit, follower, regions
 }
 criterion_main!(store);

@@ -12,6 +12,7 @@ mod network;
 pub mod overload;
 pub mod recovery;
 pub mod regions;
+pub mod replicas;
 mod replicated_log;
 pub mod routes;
 pub mod scripts;

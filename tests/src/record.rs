@@ -2,6 +2,10 @@
 //!
 //! A [`Recorder`] has no influence on the run. [`crate::lab`] shows its data.
 
+mod camera;
+
+#[doc(hidden)]
+pub use camera::Camera;
 pub use raftkv_record::{
     ClientAnswer, ReadyParts, Recorder, Recording, Trigger, describe_entry, view,
 };

@@ -124,16 +124,14 @@ fn to_a_server_that_needs_a_snapshot() {
     net.node(1).raw.transfer_leader(id(3));
     net.node(1).raw.tick();
     net.gather();
-    while net.wire.front().is_some_and(|m| Kind::of(&m.body) != Kind::Snapshot) {
-        net.deliver();
-    }
+    net.deliver(|m| Kind::of(&m.body) != Kind::Snapshot);
     net.node(3).hold_writes = true;
     net.pump();
     assert_eq!(net.arrived[&Kind::Snapshot], 1);
     assert_eq!((net.role(1), net.role(3)), (Leader, Follower), "the snapshot is not on disk yet");
     net.node(3).hold_writes = false;
     let done = net.node(3).persist_all();
-    net.post(done);
+    net.post(3, done);
     net.pump();
     assert_eq!((net.role(1), net.role(3)), (Follower, Leader));
 }

@@ -11,6 +11,7 @@ use raft::{
     StorageError, Write, Written,
 };
 
+use crate::common::safety;
 use crate::draw::{Choices, Habits, Join, Resume};
 use crate::history::{History, UNWANTED};
 
@@ -216,7 +217,7 @@ impl Caller {
 
     pub(crate) fn read(&mut self, history: &History) {
         _ = self.raw.read_index(self.reads.len().to_le_bytes().to_vec().into());
-        self.reads.push(history.committed);
+        self.reads.push(history.safety.last_committed());
     }
 
     /// Does what each obstacle asks for.
@@ -294,8 +295,7 @@ impl Caller {
         self.outbox.append(&mut ready.messages);
         for ReadState { index, context } in ready.reads.drain(..) {
             let number = usize::from_le_bytes(context[..].try_into().expect("a number"));
-            let committed = self.reads[number];
-            assert!(index >= committed, "a read at {index} misses entry {committed}");
+            safety::read(self.raw.id(), index, self.reads[number]).expect("reads are fresh");
         }
         writes.extend(ready.write.take().map(|write| (write, self.raw.hard_state())));
         applies.extend(ready.apply.take());
@@ -332,10 +332,10 @@ impl Caller {
     fn apply(&mut self, history: &mut History) {
         let mut apply = self.queues.applies.pop_front().expect("there is one");
         let switches_early = self.random.u8(..100) < self.habits.early_percent;
+        history.apply(&self.raw, apply.entries());
         for it in apply.entries().clone().iter() {
             assert!(it.id.index <= self.state + 1, "entry {} is skipped", self.state + 1);
             self.state = self.state.max(it.id.index);
-            history.apply(it);
 
             if it.entry.data.ends_with(UNWANTED) {
                 apply.refuse(it.id.index);

@@ -1,5 +1,7 @@
 //! One run: a group is founded, goes through random events, and must then recover.
 
+use std::collections::VecDeque;
+
 use fastrand::Rng;
 use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
 use raft::{
@@ -50,8 +52,9 @@ pub(crate) fn run_with_late_reads(seed: u64) -> usize {
 struct Group {
     /// Server `n` is at position `n - 1`.
     callers: Vec<Caller>,
-    /// Only carries the messages, since its own servers all have the same caller.
+    /// Only has the faults, since its own servers would all have the same caller.
     net: Net,
+    wire: VecDeque<Message>,
     /// While this is set, it takes the replies to reads.
     held_replies: Option<Vec<Message>>,
     history: History,
@@ -76,12 +79,13 @@ impl Group {
         let mut history = History::new(&members, if by_snapshot { 2 } else { 0 });
         if by_entries {
             history = History::new(&Membership::default(), 0);
-            additions(size).iter().for_each(|entry| history.apply(entry));
+            additions(size).iter().for_each(|entry| history.push(entry));
         }
         let (net, is_uniform) = (Net::of([]), random.u8(..4) > 0);
         let mut group = Group {
             callers: Vec::new(),
             net,
+            wire: VecDeque::new(),
             held_replies: None,
             history,
             is_uniform,
@@ -218,24 +222,23 @@ impl Group {
             for caller in &mut self.callers {
                 caller.work(&mut self.history, !self.is_healed);
                 for message in caller.outbox.drain(..) {
-                    let (to, queued) = (message.to, self.net.wire.len());
-                    let is_snapshot = matches!(message.body, Body::InstallSnapshot { .. });
-                    self.net.post([message]);
-                    if is_snapshot {
-                        caller.raw.report_snapshot(to, self.net.wire.len() > queued);
+                    let passes = self.net.passes(&message);
+                    if matches!(message.body, Body::InstallSnapshot { .. }) {
+                        caller.raw.report_snapshot(message.to, passes);
                     }
+                    self.wire.extend(passes.then_some(message));
                 }
             }
-            if self.net.wire.is_empty() {
+            if self.wire.is_empty() {
                 return true;
             }
 
-            for _ in 0..self.net.wire.len() {
-                let message = self.net.wire.pop_front().expect("there is one");
+            for _ in 0..self.wire.len() {
+                let message = self.wire.pop_front().expect("there is one");
                 match self.random.u8(..32) {
-                    0..=2 if !self.is_healed => self.net.wire.push_back(message),
+                    0..=2 if !self.is_healed => self.wire.push_back(message),
                     3 if !self.is_healed => {
-                        self.net.wire.push_back(message.clone());
+                        self.wire.push_back(message.clone());
                         self.deliver(message);
                     }
                     _ => self.deliver(message),

@@ -36,6 +36,23 @@ pub enum Kind {
 }
 
 impl Kind {
+    pub const ALL: [Kind; 14] = [
+        Kind::RequestVote,
+        Kind::RequestPreVote,
+        Kind::VoteReply,
+        Kind::PreVoteReply,
+        Kind::Append,
+        Kind::AppendReply,
+        Kind::Heartbeat,
+        Kind::HeartbeatReply,
+        Kind::Snapshot,
+        Kind::TimeoutNow,
+        Kind::Transfer,
+        Kind::Propose,
+        Kind::Read,
+        Kind::ReadReply,
+    ];
+
     pub fn of(body: &Body) -> Kind {
         match body {
             Body::RequestVote { pre: true, .. } => Kind::RequestPreVote,

@@ -1,7 +1,9 @@
-//! The network between servers. By default, messages arrive in order, but tests can cut
-//! connections, lose some messages at random, or filter individual ones.
+//! A group of servers and the network between them. By default, messages arrive in order, but tests
+//! can cut connections, lose some messages at random, or pick individual ones.
+//!
+//! After every action, [`Checks`] looks at the server that has acted.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raft::{
@@ -12,19 +14,27 @@ use raft::{
 use super::Node;
 use super::build::{Kind, Setup, id, server};
 use super::check::Checks;
+use super::safety::{Checked, Property, Violation};
+use super::watch::Sight;
 
 type Hook = Box<dyn FnMut(&Message) -> bool>;
 
 pub struct Net {
     /// Running servers. Messages to any others are dropped.
     pub nodes: BTreeMap<u64, Node>,
-    pub wire: VecDeque<Message>,
-    /// Rejected messages, with the error.
-    pub refused: Vec<(Message, StepError)>,
+    /// Messages in flight, in the order in which they were sent. Faults strike when they arrive.
+    pub wire: Vec<Message>,
+    /// The errors for rejected messages.
+    pub refused: Vec<StepError>,
     /// The number of messages delivered, by kind.
     pub arrived: BTreeMap<Kind, usize>,
-    checks: Checks,
-    cut: BTreeSet<(u64, u64)>,
+    pub checks: Checks,
+    /// Panics by default. If it returns, the first violation is kept, and no more messages arrive.
+    pub on_violation: fn(&Violation),
+    pub violation: Option<Violation>,
+    /// The network tells a leader whether its snapshot has arrived.
+    pub reports_snapshots: bool,
+    pub cut: BTreeSet<(u64, u64)>,
     loss: BTreeMap<(u64, u64), f64>,
     ignored: BTreeSet<Kind>,
     hook: Option<Hook>,
@@ -46,13 +56,17 @@ impl Net {
         let nodes = setups.into_iter().map(|setup| (setup.config.id.get(), setup.start()));
         let nodes: BTreeMap<u64, Node> = nodes.collect();
         let mut checks = Checks::default();
-        nodes.values().for_each(|node| checks.inherit(node));
+        // These commits are trusted, since a test may leave out their quorum.
+        nodes.values().for_each(|node| _ = checks.safety.commits(&node.raw));
         Net {
             nodes,
-            wire: VecDeque::new(),
+            wire: Vec::new(),
             refused: Vec::new(),
             arrived: BTreeMap::new(),
             checks,
+            on_violation: |violation| panic!("safety is broken: {violation}"),
+            violation: None,
+            reports_snapshots: false,
             cut: BTreeSet::new(),
             loss: BTreeMap::new(),
             ignored: BTreeSet::new(),
@@ -109,7 +123,8 @@ impl Net {
         self.hook = None;
     }
 
-    fn passes(&mut self, message: &Message) -> bool {
+    /// Returns whether the faults let this message through.
+    pub fn passes(&mut self, message: &Message) -> bool {
         let link = (message.from.get(), message.to.get());
         if self.cut.contains(&link) || self.ignored.contains(&Kind::of(&message.body)) {
             return false;
@@ -120,59 +135,150 @@ impl Net {
         self.hook.as_mut().is_none_or(|keep| keep(message))
     }
 
-    // ---- Running ----
+    // ---- Single actions ----
 
-    /// Queues messages, except for those to be dropped.
-    pub fn post(&mut self, messages: impl IntoIterator<Item = Message>) {
-        for message in messages {
-            if self.passes(&message) {
-                self.wire.push_back(message);
-            }
+    /// Calls `what` with a server, lets it do its work, and checks the result.
+    pub fn act<R>(&mut self, n: u64, what: impl FnOnce(&mut Node) -> R) -> R {
+        let node = self.node(n);
+        let result = what(node);
+        let messages = node.settle();
+        self.post(n, messages);
+        result
+    }
+
+    /// Checks a server that has sent these messages, and queues them.
+    pub fn post(&mut self, n: u64, messages: Vec<Message>) {
+        let checked = self.checks.look(n, &messages, &mut self.nodes);
+        self.judge(checked);
+        self.wire.extend(messages);
+    }
+
+    fn judge(&mut self, checked: Checked) {
+        if let Err(violation) = checked {
+            (self.on_violation)(&violation);
+            self.violation.get_or_insert(violation);
         }
+    }
+
+    /// Advances the clock of a server by one tick.
+    pub fn advance(&mut self, n: u64) {
+        let messages = self.node(n).tick(1);
+        self.post(n, messages);
+    }
+
+    /// Completes the oldest write of a server.
+    pub fn persist(&mut self, n: u64) {
+        let released = self.node(n).persist();
+        self.post(n, released);
+        self.act(n, |_| {});
+    }
+
+    /// Completes all writes of a server, and later ones at once.
+    pub fn sync(&mut self, n: u64) {
+        while !self.node(n).writes.is_empty() && self.violation.is_none() {
+            self.persist(n);
+        }
+        self.node(n).hold_writes = false;
+    }
+
+    /// Cuts the power of a server and restarts it.
+    pub fn crash(&mut self, n: u64) {
+        self.node(n).config.is_restarted = true;
+        self.act(n, Node::restart);
+    }
+
+    /// Returns the index up to which a server can replace entries with a snapshot, if there are any.
+    pub fn compactable(&self, n: u64) -> Option<Index> {
+        let Node { raw, storage, .. } = &self.nodes[&n];
+        let is_installing = storage.compacted().index < raw.compacted().index;
+        Some(raw.applied_index()).filter(|to| *to > raw.compacted().index && !is_installing)
+    }
+
+    // ---- Single messages ----
+
+    /// Takes messages out of the network, to deliver them later or never.
+    pub fn take(&mut self, which: impl Fn(&Message) -> bool) -> Vec<Message> {
+        self.wire.extract_if(.., |message| which(message)).collect()
+    }
+
+    /// Returns a copy of a message that was sent, to deliver it once more.
+    pub fn repeat(&self, message: &Message) -> Message {
+        self.nodes[&message.from.get()].show(Sight::Copied(message));
+        message.clone()
+    }
+
+    pub fn drop_message(&mut self, message: Message) {
+        self.nodes.values().take(1).for_each(|node| node.show(Sight::Lost(&message)));
+        self.report_snapshot(message.from, message.to, Kind::of(&message.body), false);
+    }
+
+    /// Delivers a message that a server has sent, unless a fault drops it.
+    pub fn receive(&mut self, message: Message) {
+        if self.violation.is_some() {
+            return;
+        }
+        if !self.nodes.contains_key(&message.to.get()) || !self.passes(&message) {
+            return self.drop_message(message);
+        }
+
+        let Message { from, to, term, ref body } = message;
+        let kind = Kind::of(body);
+        let error = self.forge(message);
+        let is_impossible = |error: &StepError| {
+            use StepError::{BeyondLog, ConflictsWithCommitted, Malformed};
+            matches!(error, Malformed | BeyondLog { .. } | ConflictsWithCommitted { .. })
+        };
+        if let Some(error) = error.filter(|it| is_impossible(it) && !self.checks.only_harm) {
+            self.judge(Property::Rule.broken(format!(
+                "{to:?} returns an error for {kind:?} from {from:?}, in term {term}: {error}"
+            )));
+        }
+        self.report_snapshot(from, to, kind, true);
+    }
+
+    /// Delivers any message despite all faults, and returns the receiver's error, if any.
+    pub fn forge(&mut self, message: Message) -> Option<StepError> {
+        *self.arrived.entry(Kind::of(&message.body)).or_default() += 1;
+        let error = self.act(message.to.get(), |node| node.step(message)).err()?;
+        self.refused.push(error);
+        Some(error)
+    }
+
+    fn report_snapshot(&mut self, from: NodeId, to: NodeId, kind: Kind, has_arrived: bool) {
+        if self.reports_snapshots && kind == Kind::Snapshot {
+            self.act(from.get(), |node| node.raw.report_snapshot(to, has_arrived));
+        }
+    }
+
+    // ---- Running until the network is idle ----
+
+    /// Delivers the selected messages and those that they cause. The others stay in flight.
+    pub fn deliver(&mut self, which: impl Fn(&Message) -> bool) {
+        for _ in 0..100_000 {
+            let Some(at) = self.wire.iter().position(&which) else { return };
+            let message = self.wire.remove(at);
+            self.receive(message);
+        }
+        self.judge(Property::Rule.broken("the servers keep exchanging messages".to_owned()));
     }
 
     /// Processes all pending work of the servers, and queues the resulting messages.
     pub fn gather(&mut self) {
         let all: Vec<u64> = self.nodes.keys().copied().collect();
-        all.into_iter().for_each(|n| self.settle(n));
+        all.into_iter().for_each(|n| self.act(n, |_| {}));
     }
 
-    /// Lets a server do its work, checks the result, and queues its messages.
-    fn settle(&mut self, n: u64) {
-        let messages = self.node(n).settle();
-        let sent = self.checks.sent(&messages, &self.nodes);
-        sent.and_then(|()| self.checks.look_at_state(n, &self.nodes)).expect("the group is safe");
-        self.post(messages);
-    }
-
-    /// Delivers the next message, if there is one.
-    pub fn deliver(&mut self) -> bool {
-        let Some(message) = self.wire.pop_front() else { return false };
-        let to = message.to.get();
-        let Some(node) = self.nodes.get_mut(&to) else { return true };
-        *self.arrived.entry(Kind::of(&message.body)).or_default() += 1;
-        if let Err(refused) = node.step(message.clone()) {
-            self.refused.push((message, refused));
-        }
-        self.settle(to);
-        true
-    }
-
-    /// Delivers messages until the network is idle.
     pub fn pump(&mut self) {
         self.gather();
-        for _ in 0..100_000 {
-            if !self.deliver() {
-                self.checks.compare(&self.nodes);
-                return;
-            }
-        }
-        panic!("the servers keep exchanging messages");
+        self.deliver(|_| true);
+        let compared = self.checks.compare(&self.nodes);
+        self.judge(compared);
     }
 
     /// Delivers the given message, and any messages sent in response.
     pub fn send(&mut self, message: Message) {
-        self.wire.push_back(message);
+        self.gather();
+        self.forge(message);
         self.pump();
     }
 

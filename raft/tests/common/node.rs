@@ -7,13 +7,25 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft::{
-    Apply, Body, ConfChangeError, ConfState, Config, Entry, EntryKind, Index, LogId, MemStorage,
-    Message, NodeId, Progress, RawNode, ReadState, Ready, RoleKind, Snapshot, SnapshotMeta,
-    StepError, Term, Write,
+    Apply, Body, ConfChangeError, ConfState, Config, Entries, Entry, EntryKind, Index, LogId,
+    MemStorage, Message, NodeId, Progress, RawNode, ReadState, Ready, RoleKind, Snapshot,
+    SnapshotMeta, StepError, Storage, Term, Write,
 };
 
 use super::build::{grant, id};
 use super::watch::Sight;
+
+/// A server that still has work after this many `Ready`s is in a loop.
+const READIES_MAX: u32 = 100_000;
+
+/// What a server has done since it was last checked.
+pub enum News {
+    Restarted,
+    /// These entries are on its disk, after one of this term.
+    Stored(Option<Term>, Entries),
+    Applied(Entries),
+    Read(ReadState),
+}
 
 pub struct Node {
     pub raw: RawNode,
@@ -33,6 +45,9 @@ pub struct Node {
     pub hold_applies: bool,
     pub writes: VecDeque<Write>,
     pub applies: VecDeque<Apply>,
+    /// The state machine survives a restart.
+    pub keeps_state: bool,
+    pub news: Vec<News>,
 }
 
 /// Adds an entry to the hash (FNV).
@@ -61,6 +76,8 @@ impl Node {
             hold_applies: false,
             writes: VecDeque::new(),
             applies: VecDeque::new(),
+            keeps_state: false,
+            news: Vec::new(),
         };
         node.load();
         node.show(Sight::Started);
@@ -71,9 +88,19 @@ impl Node {
     fn load(&mut self) {
         let conf_state = self.raw.membership().conf_state();
         let compacted = self.storage.compacted();
-        let on_disk = raft::Storage::snapshot(&self.storage);
-        let data = on_disk.map(|s| s.data).unwrap_or_default();
+        let data = self.storage.snapshot().map(|s| s.data).unwrap_or_default();
         self.install(compacted, conf_state, &data);
+        self.note_stored(compacted.index + 1);
+    }
+
+    /// Tells the checks what the disk has from this index on.
+    fn note_stored(&mut self, first: Index) {
+        let (compacted, end) = (self.storage.compacted(), self.storage.last().index + 1);
+        let from = first.saturating_sub(1).max(compacted.index + 1);
+        if let Ok(entries) = self.storage.entries(from..end, u64::MAX) {
+            let prev = (from == compacted.index + 1).then_some(compacted.term);
+            self.news.push(News::Stored(prev, entries));
+        }
     }
 
     fn install(&mut self, last: LogId, conf_state: ConfState, data: &Bytes) {
@@ -91,9 +118,17 @@ impl Node {
         self.writes.clear();
         self.applies.clear();
         self.reads.clear();
+        self.news.push(News::Restarted);
+        if self.keeps_state {
+            self.config.applied = self.last_applied.index;
+            self.storage.set_members(&self.meta(self.last_applied));
+        }
+
         let storage = Box::new(self.storage.clone());
         self.raw = RawNode::new(self.config.clone(), storage).expect("the state on disk is valid");
-        self.load();
+        if !self.keeps_state {
+            self.load();
+        }
         self.show(Sight::Restarted);
     }
 
@@ -153,11 +188,14 @@ impl Node {
     pub fn settle(&mut self) -> Vec<Message> {
         self.show(Sight::Changed);
         let mut messages = Vec::new();
-        while self.raw.has_ready() {
+        for _ in 0..READIES_MAX {
+            if !self.raw.has_ready() {
+                return messages;
+            }
             let ready = self.raw.ready();
             messages.extend(self.work(ready));
         }
-        messages
+        panic!("{:?} never comes to rest: it always has another Ready", self.raw.id());
     }
 
     /// Processes a `Ready` (except for what the test wants to delay), and returns the
@@ -165,6 +203,7 @@ impl Node {
     pub fn work(&mut self, ready: Ready) -> Vec<Message> {
         self.show(Sight::Ready(&ready));
         let Ready { mut messages, write, apply, reads, .. } = ready;
+        self.news.extend(reads.iter().cloned().map(News::Read));
         self.reads.extend(reads);
         if let Some(write) = write {
             self.writes.push_back(write);
@@ -184,7 +223,9 @@ impl Node {
     /// Completes the next write, and returns the messages that were waiting for it.
     pub fn persist(&mut self) -> Vec<Message> {
         let Some(mut write) = self.writes.pop_front() else { return Vec::new() };
+        let first = write.entries().first();
         self.storage.write(&mut write).expect("a snapshot is newer than what is stored");
+        first.into_iter().for_each(|first| self.note_stored(first));
         if let Some(snapshot) = write.snapshot() {
             let meta = &snapshot.meta;
             self.install(meta.last, meta.conf_state.clone(), &snapshot.data);
@@ -223,12 +264,18 @@ impl Node {
             self.last_applied = e.id;
         }
         let last = apply.entries().last().expect("an apply is not empty").index;
+        self.news.push(News::Applied(apply.entries().clone()));
         match self.raw.applied(apply.done()) {
             Ok(None) => {}
             Ok(Some(conf_state)) => {
                 self.conf_states.insert(last, conf_state);
             }
-            Err(e) => self.refusals.push(e),
+            Err(e) => {
+                // Other changes of the same batch may have taken effect.
+                let meta = self.raw.snapshot_meta();
+                self.conf_states.extend(meta.map(|it| (it.last.index, it.conf_state)));
+                self.refusals.push(e);
+            }
         }
         self.show(Sight::Changed);
     }
@@ -241,15 +288,18 @@ impl Node {
 
     /// Creates a snapshot at `to`, and compacts the log up to there.
     pub fn compact(&mut self, to: Index) {
-        let (_, conf_state) =
-            self.conf_states.range(..=to).next_back().expect("the initial configuration");
         let term = self.raw.term_at(to).expect("in the log");
         let digest = self.digests.get(&to).expect("applied");
-        let meta = SnapshotMeta { last: LogId::new(term, to), conf_state: conf_state.clone() };
+        let meta = self.meta(LogId::new(term, to));
         let data = Bytes::copy_from_slice(&digest.to_le_bytes());
         self.storage.set_snapshot(Snapshot { meta, data });
         self.storage.compact(to).expect("in the log");
         self.raw.compact(to).expect("applied");
+    }
+
+    fn meta(&self, last: LogId) -> SnapshotMeta {
+        let known = self.conf_states.range(..=last.index).next_back();
+        SnapshotMeta { last, conf_state: known.expect("the initial configuration").1.clone() }
     }
 
     // ---- Questions ----

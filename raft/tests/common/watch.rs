@@ -1,7 +1,7 @@
-//! Lets a program follow what all servers do. The course's grader uses this to turn a failing run
-//! into a page of the lab.
+//! Lets a program follow what all servers do. Scripts and the course's grader use this to turn a
+//! run into a page of the lab.
 
-use std::sync::OnceLock;
+use std::cell::RefCell;
 
 use raft::{Message, Ready};
 
@@ -18,6 +18,8 @@ pub enum Sight<'a> {
     Received,
     /// This message to it was dropped.
     Lost(&'a Message),
+    /// This message to it, which is in flight or was before, will arrive once more.
+    Copied(&'a Message),
     Ticked,
     /// It has applied entries, or the test may have called one of its methods.
     Changed,
@@ -26,12 +28,14 @@ pub enum Sight<'a> {
     Written(&'a [Message]),
 }
 
-pub static WATCHER: OnceLock<fn(&Node, Sight<'_>)> = OnceLock::new();
+pub type Watcher = Box<dyn FnMut(&Node, Sight<'_>)>;
+
+thread_local! {
+    pub static WATCHER: RefCell<Option<Watcher>> = const { RefCell::new(None) };
+}
 
 impl Node {
     pub fn show(&self, sight: Sight<'_>) {
-        if let Some(watcher) = WATCHER.get() {
-            watcher(self, sight);
-        }
+        WATCHER.with_borrow_mut(|watcher| watcher.iter_mut().for_each(|it| it(self, sight)));
     }
 }

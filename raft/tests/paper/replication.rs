@@ -324,7 +324,7 @@ fn figure_7() {
         // The third server is only there for its vote.
         net.node(1).raw.campaign();
         net.gather();
-        net.post([grant(3, 1, 9, true)]);
+        net.wire.push(grant(3, 1, 9, true));
         net.pump();
         assert_eq!(net.role(1), RoleKind::Leader);
         net.put(1, "x");

@@ -135,6 +135,12 @@ impl PlantedCopy {
         Ok(self.program(bin))
     }
 
+    /// Builds the search as `cargo refute` does, and returns its path.
+    pub fn build_refute(&self) -> Result<PathBuf, String> {
+        self.cargo(&["build", "--profile=refute", "-p=raftkv-refute"])?;
+        Ok(self.target.join("refute/refute"))
+    }
+
     #[must_use]
     pub fn program(&self, bin: &str) -> PathBuf {
         self.target.join("debug").join(bin)

@@ -141,7 +141,10 @@ fn scripts(root: &Path) -> Result<Vec<Value>, String> {
     for (at, path) in paths.iter().enumerate() {
         let text = fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
         let text = script::without_outputs(&text);
-        if text.lines().any(|line| line.starts_with("add-nodes") || line.starts_with("stores")) {
+        if text
+            .lines()
+            .any(|line| ["add-nodes", "group", "stores"].iter().any(|it| line.starts_with(it)))
+        {
             scripts.push(json!({
                 "name": path.strip_prefix(&tests).unwrap_or(path).with_extension("").to_str(),
                 "title": live::title(path),

@@ -11,7 +11,7 @@ const others = id => servers.filter(other => other !== id).join(' ');
 const writesSoFar = () => commands.filter(command => command.text.startsWith('set ')).length;
 const isStopped = id => stateAt(id, position, 1)?.role === 'stopped';
 
-// The actions for entire stores, and for just the core. Each has a key, a name and a line of script.
+// The actions for entire stores, for just the core, and for its coarse moves. Each has a key, a name and a line of script.
 const ACTIONS = {
   stores: [
     ['w', 'Write', id => `set ${id} x ${writesSoFar() + 1}`],
@@ -35,9 +35,16 @@ const ACTIONS = {
     ['s', 'Restart', id => `restart ${id}`],
     ['d', 'Deliver all', () => 'stabilize'],
   ],
+  moves: [
+    ['w', 'Write', id => `propose ${id}`],
+    ['r', 'Read', id => `read-index ${id}`],
+    ['e', 'Campaign', id => `elect ${id} ${others(id)}`],
+    ['s', 'Restart', id => `restart ${id}`],
+    ['d', 'Deliver all', () => `exchange ${servers.join(' ')}`],
+  ],
 };
 const waitAction = ms => ['m', `Wait ${ms} ms`, () => `run ${ms}ms`];
-const actions = () => isStores() ? withRegions([...ACTIONS.stores, waitAction(10 * pauseLength())]) : ACTIONS.core;
+const actions = () => isStores() ? withRegions([...ACTIONS.stores, waitAction(10 * pauseLength())]) : isMoves() ? ACTIONS.moves : ACTIONS.core;
 
 // Returns the parts of the script up to event `e`. If this is during a pause, the pause is shortened.
 function scriptUntil(e) {
@@ -80,7 +87,7 @@ function outputsOfRun() {
 }
 
 async function showHelp() {
-  const { outputs } = await execute(asFile(partsOf(`${isStores() ? 'stores' : 'add-nodes'} 1\nhelp`)));
+  const { outputs } = await execute(asFile(partsOf(`${isStores() ? 'stores' : isMoves() ? 'group' : 'add-nodes'} 1\nhelp`)));
   showText('Commands', partsOf(outputs).at(-1).output);
   return true;
 }

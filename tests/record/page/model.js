@@ -203,6 +203,7 @@ const stepAt = e => steps.findLastIndex(step => step.from <= e);
 const clock = e => events[e]?.time === undefined ? undefined : `${(events[e].time / 1000).toFixed(1)} ms`;
 const firstCommand = () => commands.find(({ text }) => text !== 'help')?.text ?? '';
 const isStores = () => firstCommand().startsWith('stores');
+const isMoves = () => firstCommand().startsWith('group');
 
 // Returns an option of `stores` in microseconds.
 function timeOption(name, usual) {

@@ -224,7 +224,11 @@ impl Recorder {
     pub fn copied(&self, message: usize) -> usize {
         let mut recording = self.recording.lock();
         let at = recording.place(message);
-        let (copy, body) = (recording.messages[at].clone(), recording.bodies[at].clone());
+        let (mut copy, body) = (recording.messages[at].clone(), recording.bodies[at].clone());
+        // The original may have arrived already, or be lost.
+        if let Some(fields) = copy.as_object_mut() {
+            fields.retain(|name, _| name != "end" && name != "lost");
+        }
         recording.messages.push(copy);
         recording.bodies.push(body);
 

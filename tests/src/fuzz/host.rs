@@ -6,6 +6,7 @@ use raft::{
     Apply, Config, HardState, Index, InitialState, LogId, MemStorage, Message, NodeId, RawNode,
     Ready, Snapshot, SnapshotMeta, Storage, StorageError, Terms, Write, Written,
 };
+use raftkv_refute::rig::safety::Safety;
 
 use crate::read_faults::{FaultyStorage, ReadFaults};
 
@@ -19,7 +20,8 @@ pub(super) struct FuzzHost {
     applies: VecDeque<Apply>,
     seen: HardState,
     applied: Index,
-    committed: VecDeque<LogId>,
+    /// Only this server's history since its start, because forged messages may part it from the others.
+    safety: Safety,
 }
 
 impl FuzzHost {
@@ -36,7 +38,7 @@ impl FuzzHost {
             writes: VecDeque::new(),
             written: Vec::new(),
             applies: VecDeque::new(),
-            committed: VecDeque::new(),
+            safety: Safety::default(),
         })
     }
 
@@ -145,17 +147,8 @@ impl FuzzHost {
         if applied > now.commit || now.commit > last || self.raw.compacted().index > now.commit {
             return wrong("applied ≤ commit ≤ last, compacted ≤ commit");
         }
-        for id in &self.committed {
-            if self.raw.term_at(id.index).is_some_and(|term| term != id.term) {
-                return wrong(&format!("{id} was committed and is replaced"));
-            }
-        }
-        if now.commit > before.commit
-            && let Some(term) = self.raw.term_at(now.commit)
-        {
-            self.committed.truncate(7);
-            self.committed.push_front(LogId::new(term, now.commit));
-        }
+        let checked = self.safety.leads(&self.raw).and_then(|()| self.safety.commits(&self.raw));
+        checked.map_err(|violation| violation.to_string())?;
         (self.seen, self.applied) = (now, applied);
         Ok(())
     }

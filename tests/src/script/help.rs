@@ -1,6 +1,6 @@
 //! What `help` prints, and the advice for a command that is unknown or incomplete.
 
-use super::commands;
+use super::{commands, moves};
 
 /// The commands for whole stores, in the format of [`commands::COMMANDS`].
 const STORES: &str = "\
@@ -55,6 +55,7 @@ pub(super) enum Vocabulary {
     Start,
     Stores,
     Core,
+    Moves,
 }
 
 impl Vocabulary {
@@ -62,9 +63,11 @@ impl Vocabulary {
         match self {
             Vocabulary::Stores => STORES,
             Vocabulary::Core => commands::COMMANDS,
+            Vocabulary::Moves => moves::COMMANDS,
             Vocabulary::Start => {
                 "stores 3                            Starts whole stores, with disks, clients and time.\n\
                  add-nodes 3 voters=(1,2,3) index=10 Starts only Raft's core, for stepping through messages.\n\
+                 group 3                             Starts only the core, for the coarse moves of `cargo refute`.\n\
                  help                                After one of these, lists the commands that go with it.\n"
             }
         }

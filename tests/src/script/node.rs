@@ -19,7 +19,7 @@ use super::disk::ScriptStorage;
 use super::env::{Flight, Stop};
 use super::output::Transcript;
 use super::ready::{Shown, append_note, apply_note};
-use super::safety::{Observed, Safety, compacted, promised};
+use super::safety::{Safety, compacted, promised};
 use super::suite::Fatal;
 use crate::read_faults::{FaultyStorage, ReadFaults};
 use crate::record::view::{ServerView, TermsView, TickClock};
@@ -238,13 +238,13 @@ impl ScriptNode {
 
     /// Compares the server with the history of all servers.
     pub(super) fn observe(&self, safety: &mut Safety) -> Result<(), Fatal> {
-        let (term, commit) = (self.raw.term(), self.raw.commit());
-        safety.observe(Observed { id: self.id(), role: self.raw.role(), term, commit })?;
+        safety.figure_3.leads(&self.raw)?;
+        safety.advanced(self.id(), self.raw.term(), self.raw.commit())?;
         let log = self.log()?;
-        safety.stored(Some(self.disk.inner.log.compacted().term), &log)?;
+        safety.figure_3.stored(Some(self.disk.inner.log.compacted().term), &log)?;
         // Beyond the applied index, the storage may still contain entries that the core
         // has already replaced.
-        safety.committed(self.id(), &log.slice(0..self.raw.applied_index() + 1))
+        Ok(safety.figure_3.applied(&self.raw, &log.slice(0..self.raw.applied_index() + 1))?)
     }
 
     // ---- Inputs ----
@@ -291,7 +291,7 @@ impl ScriptNode {
             self.handed = state;
         }
         if let Some(apply) = &ready.apply {
-            safety.committed(self.id(), apply.entries())?;
+            safety.figure_3.applied(&self.raw, apply.entries()).map_err(Fatal::from)?;
         }
         ready.reads.iter().try_for_each(|read| safety.read_served(self.id(), read))?;
         if !self.is_async {

@@ -1,36 +1,28 @@
-//! Safety checks for all scripts (Figure 3).
+//! Safety checks for scripts in etcd's notation. The core's [checker](safety) judges Figure 3 and
+//! reads, by the entries that are stored and applied. Scripts also check these rules:
 //!
-//! * *Election Safety*: one leader per term.
-//! * *Log Matching*: entries with the same index and term are identical, and so is
-//!   everything before them.
-//! * *State Machine Safety*: servers never commit different entries at the same index.
 //! * Terms and commit indexes never decrease.
 //! * Votes and acknowledgements are only sent once the data they depend on has been stored.
-//! * A read sees all entries that were applied anywhere before it began. With leases, that only
-//!   holds while all clocks advance together.
 //! * Only a leader that a majority of its voters has replied to can have a lease.
 //! * Only applied entries are compacted.
 //!
-//! These checks look at the stored data and at messages. In addition, the core checks
-//! its own invariants.
+//! With leases, a read may be stale once a clock has advanced without the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raft::quorum::VoteResult;
 use raft::{
-    AppendReply, Body, Entries, Entry, HardState, Index, LogId, Message, NodeId, RawNode, ReadMode,
-    ReadState, RoleKind, Term,
+    AppendReply, Body, HardState, Index, Message, NodeId, RawNode, ReadMode, ReadState, RoleKind,
+    Term,
 };
+use raftkv_refute::rig::safety::{self, Violation};
 
 use super::suite::Fatal;
 
 #[derive(Debug, Default)]
 pub(super) struct Safety {
-    leaders: BTreeMap<Term, NodeId>,
-    /// All entries, and the term before each one if it's known.
-    entries: BTreeMap<LogId, (Option<Term>, Entry)>,
-    committed: BTreeMap<Index, Term>,
+    pub(super) figure_3: safety::Safety,
     cursors: BTreeMap<NodeId, (Term, Index)>,
     /// The entry that a read must see, by server and context. If a context is used again, the
     /// answer may still be for the first read.
@@ -41,24 +33,15 @@ pub(super) struct Safety {
     has_clock_drift: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Observed {
-    pub(super) id: NodeId,
-    pub(super) role: RoleKind,
-    pub(super) term: Term,
-    pub(super) commit: Index,
+impl From<Violation> for Fatal {
+    fn from(violation: Violation) -> Fatal {
+        Fatal::violation(format!("safety is broken: {violation}"))
+    }
 }
 
 impl Safety {
-    /// Checks a server after each step.
-    pub(super) fn observe(&mut self, seen: Observed) -> Result<(), Fatal> {
-        let Observed { id, role, term, commit } = seen;
-        if role == RoleKind::Leader {
-            let leader = *self.leaders.entry(term).or_insert(id);
-            if leader != id {
-                return broken(format!("{leader:?} and {id:?} both lead in term {term}"));
-            }
-        }
+    /// Checks a server's term and commit index after each step.
+    pub(super) fn advanced(&mut self, id: NodeId, term: Term, commit: Index) -> Result<(), Fatal> {
         let before = self.cursors.insert(id, (term, commit)).unwrap_or_default();
         if term < before.0 {
             return broken(format!("the term of {id:?} falls from {} to {term}", before.0));
@@ -75,43 +58,7 @@ impl Safety {
     /// Resets what a restart may have lost.
     pub(super) fn restarted(&mut self, id: NodeId) {
         self.cursors.remove(&id);
-    }
-
-    /// Checks the entries of a server's log, where `prev` is the term before them if known.
-    pub(super) fn stored(&mut self, prev: Option<Term>, log: &Entries) -> Result<(), Fatal> {
-        let mut prev = prev;
-        for seen in log.iter() {
-            let (known_prev, known) =
-                self.entries.entry(seen.id).or_insert_with(|| (prev, seen.entry.clone()));
-            if known != seen.entry {
-                let LogId { index, term } = seen.id;
-                return broken(format!("there are two entries {index} from term {term}"));
-            }
-            match (&*known_prev, prev) {
-                (Some(known), Some(prev)) if *known != prev => {
-                    return broken(format!("{} follows both terms {known} and {prev}", seen.id));
-                }
-                (None, Some(_)) => *known_prev = prev,
-                _ => {}
-            }
-            prev = Some(seen.id.term);
-        }
-        Ok(())
-    }
-
-    /// Checks entries that a server considers committed.
-    pub(super) fn committed(&mut self, id: NodeId, entries: &Entries) -> Result<(), Fatal> {
-        self.stored(None, entries)?;
-        for seen in entries.iter() {
-            let term = *self.committed.entry(seen.id.index).or_insert(seen.id.term);
-            if term != seen.id.term {
-                return broken(format!(
-                    "{id:?} commits entry {} from term {}, but the one from term {term} was committed before",
-                    seen.id.index, seen.id.term
-                ));
-            }
-        }
-        Ok(())
+        self.figure_3.restarted(id);
     }
 
     /// Notes how a new server confirms reads.
@@ -133,8 +80,7 @@ impl Safety {
     /// Checks a server that has just accepted a read.
     pub(super) fn read_began(&mut self, raw: &RawNode, context: Bytes) -> Result<(), Fatal> {
         let id = raw.id();
-        let last = self.committed.last_key_value().map_or(0, |(index, _)| *index);
-        self.reads.entry((id, context)).or_insert(last);
+        self.reads.entry((id, context)).or_insert(self.figure_3.last_committed());
 
         let is_answered = raw.role() == RoleKind::Leader && raw.status().pending_reads == 0;
         let has_replied = |voter| Some(voter == id || self.replied.contains(&(raw.term(), voter)));
@@ -149,10 +95,7 @@ impl Safety {
     pub(super) fn read_served(&self, id: NodeId, read: &ReadState) -> Result<(), Fatal> {
         let may_be_stale = self.has_leases && self.has_clock_drift;
         match self.reads.get(&(id, read.context.clone())) {
-            Some(&due) if read.index < due && !may_be_stale => broken(format!(
-                "{id:?} serves a stale read at entry {}, but entry {due} was committed before the read began",
-                read.index
-            )),
+            Some(&due) if !may_be_stale => Ok(safety::read(id, read.index, due)?),
             _ => Ok(()),
         }
     }
@@ -213,7 +156,7 @@ fn broken(what: String) -> Result<(), Fatal> {
 
 #[cfg(test)]
 mod tests {
-    use raft::Run;
+    use raft::LogId;
 
     use super::*;
 
@@ -221,67 +164,20 @@ mod tests {
         NodeId::new(n).unwrap()
     }
 
-    fn log(term: Term, first: Index, data: &[&'static str]) -> Entries {
-        let entries: Vec<Entry> = data.iter().map(|&d| Entry::normal(d.into())).collect();
-        Entries::from(Run::new(term, first, entries).unwrap())
-    }
-
-    fn seen(n: u64, role: RoleKind, term: Term, commit: Index) -> Observed {
-        Observed { id: id(n), role, term, commit }
-    }
-
     fn words(result: Result<(), Fatal>) -> String {
         result.unwrap_err().to_string()
     }
 
     #[test]
-    fn one_leader_per_term() {
-        let mut safety = Safety::default();
-        assert_eq!(safety.observe(seen(1, RoleKind::Leader, 1, 0)), Ok(()));
-        assert_eq!(safety.observe(seen(1, RoleKind::Leader, 1, 0)), Ok(()));
-        assert_eq!(safety.observe(seen(2, RoleKind::Leader, 2, 0)), Ok(()));
-        let result = safety.observe(seen(3, RoleKind::Leader, 1, 0));
-        assert_eq!(words(result), "safety is broken: n1 and n3 both lead in term 1");
-    }
-
-    #[test]
     fn terms_and_commit_indexes_never_decrease() {
         let mut safety = Safety::default();
-        assert_eq!(safety.observe(seen(1, RoleKind::Follower, 2, 5)), Ok(()));
-        let result = safety.observe(seen(1, RoleKind::Follower, 2, 4));
+        assert_eq!(safety.advanced(id(1), 2, 5), Ok(()));
+        let result = safety.advanced(id(1), 2, 4);
         assert_eq!(words(result), "safety is broken: the commit index of n1 falls from 5 to 4");
         safety.restarted(id(1));
-        assert_eq!(safety.observe(seen(1, RoleKind::Follower, 2, 3)), Ok(()));
-        let result = safety.observe(seen(1, RoleKind::Follower, 1, 3));
+        assert_eq!(safety.advanced(id(1), 2, 3), Ok(()));
+        let result = safety.advanced(id(1), 1, 3);
         assert_eq!(words(result), "safety is broken: the term of n1 falls from 2 to 1");
-    }
-
-    #[test]
-    fn equal_positions_have_equal_entries_and_predecessors() {
-        let mut safety = Safety::default();
-        assert_eq!(safety.stored(Some(1), &log(1, 5, &["a", "b"])), Ok(()));
-        assert_eq!(safety.stored(None, &log(1, 6, &["b", "c"])), Ok(()));
-        let result = safety.stored(Some(1), &log(1, 6, &["x"]));
-        assert_eq!(words(result), "safety is broken: there are two entries 6 from term 1");
-        let result = safety.stored(Some(0), &log(1, 5, &["a"]));
-        assert_eq!(words(result), "safety is broken: 5@1 follows both terms 1 and 0");
-    }
-
-    #[test]
-    fn an_unknown_predecessor_is_learnt_later() {
-        let mut safety = Safety::default();
-        assert_eq!(safety.stored(None, &log(2, 5, &["a"])), Ok(()));
-        assert_eq!(safety.stored(Some(1), &log(2, 5, &["a"])), Ok(()));
-        assert!(safety.stored(Some(2), &log(2, 5, &["a"])).is_err());
-    }
-
-    #[test]
-    fn committed_entries_agree() {
-        let mut safety = Safety::default();
-        assert_eq!(safety.committed(id(1), &log(1, 5, &["a"])), Ok(()));
-        let result = safety.committed(id(2), &log(2, 5, &["a"]));
-        let expected = "safety is broken: n2 commits entry 5 from term 2, but the one from term 1 was committed before";
-        assert_eq!(words(result), expected);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The four kinds of scripts.
+//! The five kinds of scripts.
 
 use std::fmt;
 
@@ -8,6 +8,7 @@ use super::env::Env;
 use super::grammar::Directive;
 use super::help::Vocabulary;
 use super::limits::{self, Work};
+use super::moves::{self, MoveScript};
 use super::stores::StoreScript;
 use super::{commands, quorum, stores};
 use crate::record::Recorder;
@@ -19,7 +20,10 @@ const CONF_CHANGE_COMMANDS: [&str; 3] = ["simple", "enter-joint", "leave-joint"]
 
 /// Returns whether any kind of script has this command.
 pub(super) fn is_command(word: &str) -> bool {
-    commands::COMMANDS.lines().any(|help| help.split(' ').next() == Some(word))
+    commands::COMMANDS
+        .lines()
+        .chain(moves::COMMANDS.lines())
+        .any(|help| help.split(' ').next() == Some(word))
         || word == "help"
         || stores::is_command(word)
         || QUORUM_COMMANDS.contains(&word)
@@ -63,6 +67,8 @@ pub(super) enum Suite {
     Interaction(Box<Env>),
     /// Complete stores with their disks and clients, in simulated time.
     Stores(Box<StoreScript>),
+    /// Servers, and coarse moves.
+    Moves(Box<MoveScript>),
     /// Calculations with quorums.
     Quorum(Work),
     /// Changes of the membership.
@@ -76,6 +82,7 @@ impl Suite {
         match first.command.as_str() {
             first if QUORUM_COMMANDS.contains(&first) => Suite::Quorum(Work::default()),
             "stores" => Suite::Stores(Box::new(StoreScript::new(recorder))),
+            "group" => Suite::Moves(Box::new(MoveScript::new(recorder))),
             first if CONF_CHANGE_COMMANDS.contains(&first) => Suite::ConfChange(Changer::default()),
             _ => Suite::Interaction(Env::boxed(options, recorder)),
         }
@@ -84,6 +91,7 @@ impl Suite {
     pub(super) fn vocabulary(&self) -> Vocabulary {
         match self {
             Suite::Stores(_) => Vocabulary::Stores,
+            Suite::Moves(_) => Vocabulary::Moves,
             Suite::Interaction(env) if !env.ids().is_empty() => Vocabulary::Core,
             Suite::Interaction(_) | Suite::Quorum(_) | Suite::ConfChange(_) => Vocabulary::Start,
         }
@@ -98,6 +106,7 @@ impl Suite {
             Suite::Stores(stores) if LOOKING_COMMANDS.contains(&&*directive.command) => {
                 stores.only_look(directive)
             }
+            Suite::Moves(moves) if directive.command == "state" => Ok(moves.state()),
             _ => Err(Fatal::new(
                 "the run has ended with a violation. `state` shows it, and `save` keeps it",
             )),
@@ -110,6 +119,7 @@ impl Suite {
         match self {
             Suite::Interaction(env) => commands::run(env, directive),
             Suite::Stores(stores) => stores.run(directive),
+            Suite::Moves(moves) => moves.run(directive),
             Suite::Quorum(work) => quorum::run(directive, work),
             Suite::ConfChange(changer) => changer.run(directive),
         }

@@ -226,6 +226,7 @@ fn only_benchmarks_are_benchmarks() {
         "tests/lab",
         "tests/node",
         "tests/record",
+        "tests/refute",
         "tests/source",
         "tests/torture",
     ];

@@ -43,7 +43,7 @@ fn the_tests_that_catch_planted_bugs_exist() {
     let lists = lists(&root()).expect("lists of planted bugs");
     for caught in lists.iter().flat_map(|list| &list.mutants).flat_map(|bug| &bug.caught) {
         let exists = match caught.suite.as_str() {
-            "sim" | "regions" | "repairs" => caught.count > 0,
+            "sim" | "regions" | "repairs" | "refute" => caught.count > 0,
             "crashes" | "course" => continue,
             _ if caught.what.is_empty() => false,
             "stories" => continue,

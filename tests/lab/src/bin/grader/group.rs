@@ -1,19 +1,19 @@
 //! Servers that run the student's code, and a network that the check controls.
 //!
-//! After every action, [`Checks`] looks at the server that has acted. So a violation of
+//! After every action, the rig looks at the server that has acted. So a violation of
 //! safety ends the run at once, and a check itself only has to say what must be achieved.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use harness::read_faults::{FaultyStorage, ReadFaults};
 use raft::{Body, ConfChange, Config, Index, MemStorage, Message, RawNode, RoleKind, StepError};
 
-use crate::common::check::Checks;
 use crate::common::watch::Sight;
-use crate::common::{Kind, Node, Setup, id, server};
+use crate::common::{Kind, Net, Node, Setup, id, server};
+use crate::scene;
 use crate::verdict::{ensure, fail};
-use crate::{camera, scene};
 
 /// Enough rounds of heartbeats for a leader that goes back by one entry per round.
 const ROUNDS: u32 = 40;
@@ -21,13 +21,26 @@ const ROUNDS: u32 = 40;
 /// More than the longest election timeout of [`server`], which is 19 ticks.
 pub(crate) const TIMEOUT: u32 = 21;
 
+/// The core's rig. The methods here take single steps, where those of the same name there run until
+/// the network is idle.
 pub(crate) struct Group {
-    pub(crate) nodes: BTreeMap<u64, Node>,
-    /// Messages in flight, in the order in which they were sent.
-    pub(crate) wire: Vec<Message>,
+    net: Net,
     /// Messages from and to these servers are lost when they would arrive.
     isolated: BTreeSet<u64>,
-    checks: Checks,
+}
+
+impl Deref for Group {
+    type Target = Net;
+
+    fn deref(&self) -> &Net {
+        &self.net
+    }
+}
+
+impl DerefMut for Group {
+    fn deref_mut(&mut self) -> &mut Net {
+        &mut self.net
+    }
 }
 
 /// Selects the messages of a kind.
@@ -64,19 +77,16 @@ impl Group {
     /// Starts servers 1 to `size`, which are all voters unless `prepare` changes that.
     pub(crate) fn prepared(size: u64, prepare: impl Fn(u64, Setup) -> Setup) -> Group {
         let all: Vec<u64> = (1..=size).collect();
-        let nodes = all.iter().map(|n| (*n, prepare(*n, server(*n, &all)).start())).collect();
-        let mut group =
-            Group { nodes, wire: Vec::new(), isolated: BTreeSet::new(), checks: Checks::default() };
+        let mut net = Net::of(all.iter().map(|n| prepare(*n, server(*n, &all))));
+        net.on_violation = |violation| fail(violation.to_string());
+        net.reports_snapshots = true;
+        let mut group = Group { net, isolated: BTreeSet::new() };
 
         for n in all {
             // A prepared hard state comes with no promise to a leader.
             group.act(n, |node| node.raw.waive_promise());
         }
         group
-    }
-
-    pub(crate) fn node(&mut self, n: u64) -> &mut Node {
-        self.nodes.get_mut(&n).expect("a server of the group")
     }
 
     pub(crate) fn leads(&self, n: u64) -> bool {
@@ -99,29 +109,12 @@ impl Group {
 
     // ---- Single actions ----
 
-    /// Calls `what` with a server, lets it do its work, and checks the result.
-    pub(crate) fn act<R>(&mut self, n: u64, what: impl FnOnce(&mut Node) -> R) -> R {
-        let result = what(self.node(n));
-        let messages = self.node(n).settle();
-        self.post(n, messages);
-        result
-    }
-
-    fn post(&mut self, n: u64, messages: Vec<Message>) {
-        let checked = self.checks.sent(&messages, &self.nodes);
-        checked.and_then(|()| self.checks.look(n, &self.nodes)).unwrap_or_else(|what| fail(what));
-        self.wire.extend(messages);
-    }
-
     pub(crate) fn campaign(&mut self, n: u64) {
         self.act(n, |node| node.raw.campaign());
     }
 
     pub(crate) fn tick(&mut self, n: u64, ticks: u32) {
-        for _ in 0..ticks {
-            let messages = self.node(n).tick(1);
-            self.post(n, messages);
-        }
+        (0..ticks).for_each(|_| self.advance(n));
     }
 
     /// Replaces the election timeout that a server has drawn, without restarting its timer.
@@ -162,10 +155,7 @@ impl Group {
 
     /// Replaces the applied entries of a server with a snapshot.
     pub(crate) fn compact(&mut self, n: u64) {
-        let node = &self.nodes[&n];
-        let applied = node.raw.applied_index();
-        let is_installing = node.storage.compacted().index < node.raw.compacted().index;
-        if applied > node.raw.compacted().index && !is_installing {
+        if let Some(applied) = self.compactable(n) {
             note(|| format!("n{n} replaces its entries up to {applied} with a snapshot"));
             self.act(n, |node| node.compact(applied));
         }
@@ -173,25 +163,10 @@ impl Group {
 
     // ---- Disks ----
 
-    /// Holds back the writes of a server until [`Group::sync`].
+    /// Holds back the writes of a server until [`Net::sync`].
     pub(crate) fn slow_disk(&mut self, n: u64) {
         note(|| format!("The disk of n{n} stalls"));
         self.node(n).hold_writes = true;
-    }
-
-    /// Completes the oldest write of a server.
-    pub(crate) fn persist(&mut self, n: u64) {
-        let released = self.node(n).persist();
-        self.post(n, released);
-        self.act(n, |_| {});
-    }
-
-    /// Completes all writes of a server, and later ones at once.
-    pub(crate) fn sync(&mut self, n: u64) {
-        while !self.node(n).writes.is_empty() {
-            self.persist(n);
-        }
-        self.node(n).hold_writes = false;
     }
 
     /// Makes reads of a server fail, in a group that has just started. Returns its new storage.
@@ -203,12 +178,6 @@ impl Group {
             node.raw = raw.expect("a valid disk");
             disk
         })
-    }
-
-    /// Cuts the power of a server and restarts it.
-    pub(crate) fn crash(&mut self, n: u64) {
-        self.node(n).config.is_restarted = true;
-        self.act(n, Node::restart);
     }
 
     /// Restarts all servers with other settings.
@@ -225,75 +194,39 @@ impl Group {
 
     pub(crate) fn isolate(&mut self, servers: impl IntoIterator<Item = u64>) {
         self.isolated.extend(servers);
-        self.show_cuts();
+        self.update_cuts();
     }
 
     pub(crate) fn heal(&mut self) {
         self.isolated.clear();
-        self.show_cuts();
+        self.update_cuts();
     }
 
-    fn show_cuts(&self) {
-        let Some(recorder) = scene::recorder() else { return };
+    fn update_cuts(&mut self) {
         let others = |n: u64| self.nodes.keys().filter(move |other| **other != n);
         let cuts =
             self.isolated.iter().flat_map(|n| others(*n).flat_map(|to| [(*n, *to), (*to, *n)]));
+        self.net.cut = cuts.collect();
+
+        let Some(recorder) = scene::recorder() else { return };
         let names: Vec<String> = self.isolated.iter().map(|n| format!("n{n}")).collect();
         let text = match names.is_empty() {
             true => "All links work".to_owned(),
             false => format!("Cut off from all others: {}", names.join(", ")),
         };
-        recorder.network(&text, &cuts.collect::<Vec<_>>());
+        recorder.network(&text, &Vec::from_iter(self.cut.iter().copied()));
         if !names.is_empty() {
             recorder.mark_fault();
         }
     }
 
-    /// Takes messages out of the network, to deliver them later or never.
-    pub(crate) fn take(&mut self, which: impl Fn(&Message) -> bool) -> Vec<Message> {
-        self.wire.extract_if(.., |message| which(message)).collect()
-    }
-
     /// Returns copies of messages in flight, to deliver them a second time.
     pub(crate) fn copy(&self, which: impl Fn(&Message) -> bool) -> Vec<Message> {
-        let copies: Vec<Message> = self.wire.iter().filter(|m| which(m)).cloned().collect();
-        copies.iter().for_each(camera::copied);
-        copies
+        self.wire.iter().filter(|m| which(m)).map(|m| self.repeat(m)).collect()
     }
 
     pub(crate) fn lose(&mut self, which: impl Fn(&Message) -> bool) {
         self.take(which).into_iter().for_each(|message| self.drop_message(message));
-    }
-
-    pub(crate) fn drop_message(&mut self, message: Message) {
-        self.node(1).show(Sight::Lost(&message));
-        self.report_snapshot(&message, false);
-    }
-
-    /// Delivers a message that a server has sent, unless one of the two is isolated.
-    pub(crate) fn receive(&mut self, message: Message) {
-        let (from, to) = (message.from.get(), message.to.get());
-        if self.isolated.contains(&from)
-            || self.isolated.contains(&to)
-            || !self.nodes.contains_key(&to)
-        {
-            return self.drop_message(message);
-        }
-
-        let stepped = self.act(to, |node| node.step(message.clone()));
-        if let Err(
-            error @ (StepError::Malformed
-            | StepError::BeyondLog { .. }
-            | StepError::ConflictsWithCommitted { .. }),
-        ) = stepped
-        {
-            let kind = Kind::of(&message.body);
-            fail(format!(
-                "n{to} returns an error for {kind:?} from n{from}, in term {}: {error}",
-                message.term
-            ));
-        }
-        self.report_snapshot(&message, true);
     }
 
     pub(crate) fn receive_all(&mut self, messages: Vec<Message>) {
@@ -303,21 +236,7 @@ impl Group {
     /// Delivers a message that the check has made up, and returns the receiver's error, if any.
     pub(crate) fn forge(&mut self, message: Message) -> Option<StepError> {
         self.node(message.from.get()).show(Sight::Written(std::slice::from_ref(&message)));
-        self.act(message.to.get(), |node| node.step(message)).err()
-    }
-
-    fn report_snapshot(&mut self, message: &Message, has_arrived: bool) {
-        if is(Kind::Snapshot)(message) {
-            self.act(message.from.get(), |node| node.raw.report_snapshot(message.to, has_arrived));
-        }
-    }
-
-    /// Delivers the selected messages and those that they cause. The others stay in flight.
-    pub(crate) fn deliver(&mut self, which: impl Fn(&Message) -> bool) {
-        while let Some(at) = self.wire.iter().position(&which) {
-            let message = self.wire.remove(at);
-            self.receive(message);
-        }
+        self.net.forge(message)
     }
 
     pub(crate) fn deliver_all(&mut self) {

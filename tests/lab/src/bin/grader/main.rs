@@ -10,15 +10,6 @@
 //! report ◄────┘  └───── progress, recording ──── scene ◄──┘
 //! ```
 
-#[path = "../../../../../raft/tests/common/mod.rs"]
-mod common;
-#[path = "../../../../../raft/tests/explorer/search.rs"]
-#[allow(dead_code, reason = "the explorer's own tests use the rest")]
-mod search;
-#[path = "../../../../../raft/tests/explorer/world.rs"]
-mod world;
-
-mod camera;
 mod cause;
 mod checks;
 mod group;
@@ -36,6 +27,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use course::stages::{self, Function, Requirement, Stage};
+use raftkv_refute::rig as common;
 use serde_json::json;
 
 use cause::Cause;

@@ -11,9 +11,10 @@ use std::cell::RefCell;
 use std::fmt::Display;
 use std::ops::Range;
 
-use harness::record::Recorder;
+use harness::record::{Camera, Recorder};
 use serde_json::Value;
 
+use crate::common::watch::{Sight, Watcher};
 use crate::verdict::fail;
 use crate::worker::{Place, Report, only_run};
 
@@ -67,9 +68,25 @@ pub(crate) fn runs<T: Display>(all: impl IntoIterator<Item = T>) -> impl Iterato
 }
 
 /// Starts a run, which the check must be able to repeat from this name alone.
-pub(crate) fn begin_run(name: String) {
+fn begin_run(name: String) {
     PROGRESS.with_borrow_mut(|progress| progress.place = Place::default());
     Report::Run(name).send();
+}
+
+/// Returns what counts the steps of the core's servers, and records them if the scene is recorded.
+/// Each start of server 1 begins a scene.
+pub(crate) fn watcher() -> Watcher {
+    let mut camera = Camera::default();
+    Box::new(move |node, sight| {
+        if matches!(sight, Sight::Started) && node.raw.id().get() == 1 {
+            begin();
+            camera = Camera::default();
+        }
+        if let Some(recorder) = recorder() {
+            camera.record(&recorder, node, sight);
+        }
+        step();
+    })
 }
 
 /// Starts a scene, and returns a recorder if it is to be recorded.

@@ -9,7 +9,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::{Value, json};
 
 use crate::verdict::Failure;
-use crate::{camera, checks, common, scene};
+use crate::{checks, common, scene};
 
 /// Tells reports from what the student's code prints.
 const MARK: &str = "\u{1}grader ";
@@ -117,7 +117,7 @@ pub(crate) fn run(
     }
     IS_THOROUGH.get_or_init(|| is_thorough);
     ONLY_RUN.get_or_init(|| only_run);
-    common::watch::WATCHER.get_or_init(|| camera::watch);
+    common::watch::WATCHER.set(Some(scene::watcher()));
     panic::set_hook(Box::new(|info| PANIC.set(Some(describe(info)))));
 
     for name in names {

@@ -218,9 +218,8 @@ fn is_quick(suite: &str) -> bool {
 
 fn package(suite: &str) -> &'static str {
     match suite {
-        "scripts" | "stories" | "sim" | "regions" | "repairs" | "crashes" | "node" | "blind" => {
-            HARNESS
-        }
+        "scripts" | "stories" | "sim" | "regions" | "repairs" | "crashes" | "node" | "blind"
+        | "refute" => HARNESS,
         "raftstore" => "raftstore",
         "kv" => "kv-db",
         _ => "raft",
@@ -376,6 +375,7 @@ impl Suites {
             "stories" => self.copy.build("lab"),
             "sim" | "regions" | "repairs" => self.copy.build("sim"),
             "crashes" => self.copy.build(suite),
+            "refute" => self.copy.build_refute(),
             "node" | "blind" => self.build_test(HARNESS, "--no-default-features --test=node"),
             "raftstore" | "unit" | "kv" => self.build_test(package(suite), "--lib"),
             _ => self.build_test(package(suite), &format!("--test={suite}")),
@@ -457,7 +457,7 @@ impl Suites {
             };
 
             let failing_run = match suite {
-                "sim" | "regions" | "repairs" => runs(suite, Some(&caught)).remove(0),
+                "sim" | "regions" | "repairs" | "refute" => runs(suite, Some(&caught)).remove(0),
                 _ => arguments,
             };
             self.control(suite, &failing_run)?;
@@ -525,6 +525,8 @@ impl Suites {
             }
             "sim" | "regions" | "repairs" => by_sim(&says),
             "crashes" => by_crashes(&says),
+            // A lack of progress is no finding here.
+            "refute" => return Ok(by_refute(&says).map_or(Verdict::Missed, Verdict::Caught)),
             _ => by_tests(&says),
         };
         let (count, what) = match found {
@@ -582,6 +584,13 @@ fn by_sim(says: &str) -> Option<(u64, String)> {
     let panic = says.lines().skip_while(|line| !line.contains("panicked at")).nth(1);
     let what = if what.trim() == "a panic" { panic.unwrap_or(what) } else { what };
     Some((seed.trim().parse::<u64>().ok()? % harness::chaos::REGION_SEEDS + 1, what.to_owned()))
+}
+
+/// Parses the number of runs, and the violation in the last one.
+fn by_refute(says: &str) -> Option<Caught> {
+    let (run, rest) = says.split_once("REFUTED by run ")?.1.split_once(',')?;
+    let what = rest.lines().nth(1)?.to_owned();
+    Some(Caught { suite: "refute".to_owned(), count: run.parse().ok()?, what })
 }
 
 /// Parses the number of disk images, and the failure of the last one.

@@ -11,6 +11,9 @@ use raftkv_source::mutants::Caught;
 const MARGIN: u64 = 100;
 const SEEDS_MIN: u64 = 300;
 
+/// The runs of `refute` that fit into the time for one bug.
+const RUNS_MAX: u64 = 1_000_000;
+
 /// A round of `crashes` checks several times this many images.
 const ROUND_IMAGES: u64 = 10_000;
 const ROUNDS_MIN: u64 = 8;
@@ -27,6 +30,11 @@ pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
         ("sim" | "regions" | "repairs", None) => {
             vec![format!("{sim} --jobs 1 --seeds 1000 --budget 240s")]
         }
+        ("refute", Some(Caught { count, .. })) => vec![
+            format!("--seed {} --runs 1", count.saturating_sub(1)),
+            format!("--seed 0 --runs {} --budget 1h", SEEDS_MIN.max(MARGIN * count).min(RUNS_MAX)),
+        ],
+        ("refute", None) => vec![String::from("--seed 0")],
         ("crashes", Some(Caught { count, .. })) => {
             let full_disks_and_first_round = "--json --jobs 1 --budget 0s".to_owned();
             let seeds = 1..ROUNDS_MIN.max(count / ROUND_IMAGES);
@@ -47,7 +55,9 @@ pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
 /// list.
 pub(crate) fn worth_keeping(caught: Caught) -> Caught {
     match caught.suite.as_str() {
-        "sim" | "regions" | "repairs" | "crashes" => Caught { what: String::new(), ..caught },
+        "sim" | "regions" | "repairs" | "crashes" | "refute" => {
+            Caught { what: String::new(), ..caught }
+        }
         "course" => Caught { count: 0, what: String::new(), ..caught },
         _ => Caught { count: 0, ..caught },
     }

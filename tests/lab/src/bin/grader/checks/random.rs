@@ -1,19 +1,18 @@
-//! Checks that search for failures: seeded runs with random faults, and the explorer.
+//! Checks that search for failures: seeded runs with random faults, and those of `cargo refute`.
 
 use fastrand::Rng;
 use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
 use raft::Transition;
+use raftkv_refute::draw::{Draw, Limits};
+use raftkv_refute::run::Run;
 
 use super::named;
-use crate::camera;
 use crate::common::build::{changes, voters};
 use crate::common::id;
 use crate::group::{Group, TIMEOUT};
 use crate::scene::{self, say};
-use crate::search::{Order, Trip, repeat, search};
 use crate::verdict::fail;
-use crate::worker::{is_thorough, only_run};
-use crate::world::{Budget, FEW, Rules, rules};
+use crate::worker::is_thorough;
 
 named![random_faults, everything_at_once, explorer];
 
@@ -83,8 +82,8 @@ fn network(group: &mut Group, random: &mut Rng) {
         match random.u8(..20) {
             0 => group.drop_message(message),
             1 => {
-                camera::copied(&message);
-                group.wire.push(message.clone());
+                let copy = group.repeat(&message);
+                group.wire.push(copy);
                 group.receive(message);
             }
             _ => group.receive(message),
@@ -159,29 +158,13 @@ fn recover(group: &mut Group) {
 }
 
 fn explorer() {
-    let slow_candidate =
-        Rules { slow_disks: &[2], ..rules(3, Budget { campaigns: 3, crashes: 1, ..FEW }) };
-    let busy = Budget { campaigns: 3, proposals: 2, beats: 2, crashes: 1, repeats: 1, ..FEW };
-    let more = [
-        Rules { slow_disks: &[1, 2, 3], ..rules(3, busy) },
-        Rules { pre_vote: true, ..rules(3, busy) },
-        Rules { slow_disks: &[3], ..rules(3, Budget { compactions: 2, ..busy }) },
-        rules(3, Budget { reads: 2, ..busy }),
-        rules(3, Budget { transfers: 2, ..busy }),
-    ];
-
-    let (states, more) = if is_thorough() { (10_000, &more[..]) } else { (1_000, &[][..]) };
-    for (number, rules) in [&slow_candidate].into_iter().chain(more).enumerate() {
-        let prefix = format!("{number}:");
-        let begin = |trip: Trip<'_>| scene::begin_run(format!("{prefix}{trip}"));
-        let result = match only_run() {
-            None => search(Order::Mishaps, *rules, states, begin).map(drop).map_err(|it| it.what),
-            Some(run) => {
-                let Some(trip) = run.strip_prefix(&prefix) else { continue };
-                scene::begin_run(run.to_owned());
-                repeat(*rules, trip)
-            }
-        };
-        result.unwrap_or_else(|what| fail(what));
+    for seed in scene::runs(0..if is_thorough() { 20_000 } else { 500 }) {
+        let mut draw = Draw::new(seed, &Limits::default());
+        let mut run = Run::new(&draw.setup);
+        for _ in 0..Limits::default().moves {
+            let step = draw.next(&run);
+            say(&format!("{}.", step.sentence()));
+            run.play(&step).unwrap_or_else(|failure| fail(failure.to_string()));
+        }
     }
 }

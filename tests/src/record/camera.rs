@@ -1,53 +1,27 @@
 //! Tells the lab's recorder what the servers of `raft/tests/common` do.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use harness::record::view::{ServerView, TermsView, TickClock};
-use harness::record::{Recorder, Trigger, describe_entry};
 use raft::{Message, NodeId, Storage, Terms};
+use raftkv_refute::rig::Node;
+use raftkv_refute::rig::watch::Sight;
 
-use crate::common::Node;
-use crate::common::watch::Sight;
-use crate::scene;
+use super::view::{ServerView, TermsView, TickClock};
+use super::{Recorder, Trigger, describe_entry};
 
 #[derive(Default)]
-struct Camera {
+pub struct Camera {
     /// Messages in flight, with their numbers in the recording.
     flying: Vec<(Message, usize)>,
+    /// The same for those that have arrived or are lost.
+    landed: Vec<(Message, usize)>,
     /// The message that a server is processing.
     arriving: Option<usize>,
     ticks: BTreeMap<NodeId, u64>,
 }
 
-thread_local! {
-    static CAMERA: RefCell<Camera> = RefCell::default();
-}
-
-/// Counts a step, and records it if the scene is recorded. Each start of server 1 begins a scene.
-pub(crate) fn watch(node: &Node, sight: Sight<'_>) {
-    if matches!(sight, Sight::Started) && node.raw.id().get() == 1 {
-        scene::begin();
-        CAMERA.take();
-    }
-    if let Some(recorder) = scene::recorder() {
-        CAMERA.with_borrow_mut(|camera| camera.record(&recorder, node, sight));
-    }
-    scene::step();
-}
-
-/// Records that a message in flight will arrive twice.
-pub(crate) fn copied(message: &Message) {
-    let Some(recorder) = scene::recorder() else { return };
-    CAMERA.with_borrow_mut(|camera| {
-        if let Some((_, number)) = camera.flying.iter().find(|(flying, _)| flying == message) {
-            camera.flying.push((message.clone(), recorder.copied(*number)));
-        }
-    });
-}
-
 impl Camera {
-    fn record(&mut self, recorder: &Recorder, node: &Node, sight: Sight<'_>) {
+    pub fn record(&mut self, recorder: &Recorder, node: &Node, sight: Sight<'_>) {
         let id = node.raw.id();
         let ticks = self.ticks.entry(id).or_default();
         *ticks += u64::from(matches!(sight, Sight::Ticked));
@@ -78,6 +52,12 @@ impl Camera {
             Sight::Lost(message) => {
                 self.land(message).into_iter().for_each(|lost| recorder.lost(lost));
             }
+            Sight::Copied(message) => {
+                let mut sent = self.flying.iter().chain(&self.landed);
+                if let Some(&(_, number)) = sent.find(|(sent, _)| sent == message) {
+                    self.flying.push((message.clone(), recorder.copied(number)));
+                }
+            }
             Sight::Ticked | Sight::Changed => recorder.step(id, Trigger::Command, view),
             Sight::Ready(ready) => {
                 recorder.ready(id, ready);
@@ -101,7 +81,8 @@ impl Camera {
 
     fn land(&mut self, message: &Message) -> Option<usize> {
         let at = self.flying.iter().position(|(flying, _)| flying == message)?;
-        Some(self.flying.remove(at).1)
+        self.landed.push(self.flying.remove(at));
+        self.landed.last().map(|(_, number)| *number)
     }
 }
 

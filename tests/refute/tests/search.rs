@@ -1,0 +1,94 @@
+//! A short search on the core, and tests of the checker and of what a finding says.
+
+use std::process::Command;
+
+use raft::{Entries, Entry, Run as EntryRun};
+use raftkv_refute::draw::Limits;
+use raftkv_refute::finding::Finding;
+use raftkv_refute::moves::{Action, Move, Servers, Setting, Setup};
+use raftkv_refute::rig::safety::{Checked, Property, Safety};
+use raftkv_refute::rig::{append, server};
+use raftkv_refute::run::Failure;
+use raftkv_refute::search::{Tried, try_seed};
+
+#[test]
+fn a_short_search_reaches_everything_and_finds_nothing() {
+    let mut tried = Tried::default();
+    for seed in 0..1_000 {
+        if let Some(finding) = try_seed(seed, &Limits::default(), &mut tried) {
+            panic!("seed {seed}:\n{}", finding.shrunk().script());
+        }
+    }
+    assert_eq!(Vec::from_iter(tried.runs.keys().copied()), [2, 3, 4, 5, 6]);
+    assert!(tried.events.values().all(|count| *count >= 10), "{tried:?}");
+}
+
+/// The move for a server that doesn't exist stands for a panic of the core.
+#[test]
+fn a_finding_loses_all_that_it_does_not_need() {
+    let settings = vec![Setting::PreVote, Setting::SmallAppends];
+    let setup = Setup { servers: 4, voters: 3, election_ticks: 7, settings };
+    let wrong = Move::At(Action::Propose, 7);
+    let moves = [Move::Elect(1, Servers::first(4)), Move::DropMsgs, wrong, Move::EndFaults];
+
+    let finding = Finding::of(&setup, &moves).expect("a failure");
+    assert!(matches!(finding.failure, Failure::Panic(_)));
+    assert_eq!(
+        finding.story()[1].1,
+        "n1 campaigns, and reaches n1, n2, n3 and n4. n1 leads term 1."
+    );
+    let lines: Vec<String> = finding.shrunk().story().into_iter().map(|(line, _)| line).collect();
+    assert_eq!(lines, ["group 1", "propose 4"]);
+}
+
+#[test]
+fn the_program_says_what_it_has_tried_and_refuses_wrong_sizes() {
+    let refute = |args: &str| {
+        let output =
+            Command::new(env!("CARGO_BIN_EXE_refute")).args(args.split(' ')).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let (code, says) = refute("--seed 1 --runs 150 --servers 5 --fixed-voters");
+    assert_eq!(code, Some(0), "{says}");
+    for expected in [" 150 groups of 5 servers", " 0 changes of members proposed", "no proof"] {
+        assert!(says.contains(expected), "{says}");
+    }
+    for wrong in ["--servers 8", "--servers 5-3", "--budget soon", "--moves 0"] {
+        assert_eq!(refute(wrong).0, Some(2), "{wrong}");
+    }
+}
+
+fn broken(checked: Checked) -> Option<Property> {
+    checked.err().map(|violation| violation.property)
+}
+
+#[test]
+fn equal_positions_have_equal_entries_and_predecessors() {
+    let log = |first, data: &[&'static str]| {
+        let entries: Vec<Entry> = data.iter().map(|&it| Entry::normal(it.into())).collect();
+        Entries::from(EntryRun::new(2, first, entries).unwrap())
+    };
+    let mut safety = Safety::default();
+    assert_eq!(broken(safety.stored(None, &log(5, &["a", "b"]))), None);
+    assert_eq!(broken(safety.stored(Some(1), &log(5, &["a"]))), None);
+    assert_eq!(broken(safety.stored(Some(2), &log(5, &["a"]))), Some(Property::LogMatching));
+    assert_eq!(broken(safety.stored(None, &log(6, &["x"]))), Some(Property::LogMatching));
+}
+
+#[test]
+fn leaders_and_commits_are_compared_with_the_history() {
+    let alone = |n| server(n, &[n]);
+    let mut safety = Safety::default();
+    let first = alone(1).log(&[1]).lead();
+    assert_eq!(broken(safety.leads(&first.raw).and(safety.commits(&first.raw))), None);
+
+    let (rival, shorter) = (alone(2).lead_after(1), alone(1).lead_after(1));
+    assert_eq!(broken(safety.leads(&rival.raw)), Some(Property::ElectionSafety));
+    assert_eq!(broken(safety.leads(&shorter.raw)), Some(Property::LeaderAppendOnly));
+    let later = alone(3).lead_after(2);
+    assert_eq!(broken(safety.commits(&later.raw)), Some(Property::LeaderCompleteness));
+
+    let mut follower = server(4, &[4, 5]).start();
+    follower.ask(append(5, 4, 1, (0, 0), &[1, 1], 2));
+    assert_eq!(broken(safety.commits(&follower.raw)), Some(Property::StateMachineSafety));
+}

@@ -97,7 +97,7 @@ benches() {
     CRITERION_HOME=$home cargo bench --profile release --quiet -- --warm-up-time 0.01 --measurement-time 0.05 --nresamples 1001 \
         --output-format bencher 2> >(grep -v '^$\|Unable to complete' >&2)
     for group in codec core_{commit,propose,read_index,tick} quorum kv_{commit,get,put,snapshot} log_commit replica_propose \
-        store_{commit,regions} wal_{append,recover}; do
+        store_{commit,follower,regions} wal_{append,recover}; do
         [ -s "$home/$group/report/violin.svg" ] || { echo "no plot for $group" >&2; return 1; }
     done
     # `cargo headline`, on the same build. It fails if one of its benchmarks has no result.

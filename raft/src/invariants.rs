@@ -2,7 +2,7 @@
 //! call, and thus throughout all simulations; release builds don't contain them.
 //!
 //! * Election Safety: a server must not vote twice in a term ([`vote_once`]). The rest involves
-//!   several servers, and is checked by the explorer (`tests/explorer`) and the simulator.
+//!   several servers, and is checked by `cargo refute`, the explorer and the simulator.
 //! * Leader Append-Only: [`leader_append_only`].
 //! * Log Matching, Leader Completeness and State Machine Safety also involve several servers. The
 //!   checks here are limited to the commit index, which must not decrease, and the order of the

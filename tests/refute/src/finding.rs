@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use raft::{RoleKind, Transition};
 use raftkv_check::shrink::{Attempt, leave_out};
 
-use crate::moves::{Move, Servers, Setup};
+use crate::moves::{Action, Move, Servers, Setup};
 use crate::run::{Failure, Run};
 
 /// A run whose last move fails.
@@ -127,11 +127,17 @@ impl Finding {
         let mut run = Run::new(&self.setup);
         let mut lines = vec![(self.setup.to_string(), self.setup.sentence())];
         for step in &self.moves {
-            let before = facts(&run);
+            let (before, old_members) = (facts(&run), members(&run));
             _ = play_caught(&mut run, step);
 
-            let news = facts(&run).into_iter().filter(|fact| !before.contains(fact));
-            let sentences = [step.sentence()].into_iter().chain(news).collect::<Vec<_>>();
+            let mut sentences = vec![step.sentence()];
+            sentences.extend(facts(&run).into_iter().filter(|fact| !before.contains(fact)));
+            let mut changed = members(&run);
+            changed.retain(|it| !old_members.contains(it));
+            for alike in changed.chunk_by(|one, other| one.1 == other.1) {
+                let on: Servers = alike.iter().map(|(n, _)| *n).collect();
+                sentences.push(format!("On {}, the members become {}", on.names(), alike[0].1));
+            }
             lines.push((step.to_string(), sentences.join(". ") + "."));
         }
         lines
@@ -145,7 +151,7 @@ impl Finding {
     }
 }
 
-/// Returns who leads, and what each server has committed and counts as its members.
+/// Returns who leads, and what each leader has committed.
 fn facts(run: &Run) -> Vec<String> {
     let mut facts = Vec::new();
     for (n, node) in &run.net.nodes {
@@ -156,9 +162,12 @@ fn facts(run: &Run) -> Vec<String> {
                 facts.push(format!("n{n} has committed entry {} from term {term}", raw.commit()));
             }
         }
-        facts.push(format!("n{n} has the members {}", raw.membership()));
     }
     facts
+}
+
+fn members(run: &Run) -> Vec<(u64, String)> {
+    run.net.nodes.iter().map(|(n, node)| (*n, node.raw.membership().to_string())).collect()
 }
 
 fn simpler_setups(setup: &Setup) -> Vec<Setup> {
@@ -202,7 +211,9 @@ fn simpler(step: &Move) -> Vec<Move> {
             let smaller =
                 (0..changes.len()).map(|at| Move::ChangeMembers(n, except(at), transition));
             let plain = Move::ChangeMembers(n, changes.clone(), Transition::Auto);
-            smaller.chain(Some(plain).filter(|it| it != step)).collect()
+            // The run may only need some entry.
+            let write = Move::At(Action::Propose, n);
+            [write, plain].into_iter().filter(|it| it != step).chain(smaller).collect()
         }
         Move::At(..) | Move::Between(..) | Move::DropMsgs | Move::EndFaults => Vec::new(),
     }

@@ -1,7 +1,4 @@
-//! Aims a loss so that only a learner keeps the entry of a split, which hardly any random loss does.
-//!
-//! Two of the region's four voters are destroyed. Every majority then includes a survivor, so the
-//! repair commits the learner's tail.
+//! Aims losses at tails that hardly any random loss leaves.
 
 use std::sync::Arc;
 
@@ -16,13 +13,41 @@ use crate::cluster::ClusterBackend as _;
 use crate::filter::{Drop, MessageKind, Which};
 use crate::time::{Time, ms};
 
-/// The first seed with such a loss. No campaign counts this far.
+/// The first seed in which only a learner keeps a split. No campaign counts this far.
 pub const AIMED_SEEDS: u64 = REPAIR_SEEDS << 8;
 
 /// The region that the first split gives all keys.
 const REGION: RegionId = RegionId(2);
 
 impl LossRun<'_> {
+    /// Cuts a leader off with writes in its log, until its followers have gone on without it.
+    /// Returns those, to be destroyed, or `None` if no region has a leader with two followers.
+    pub(super) fn aim_missed_election(&mut self) -> Result<Option<Vec<StoreId>>, String> {
+        let mut leaders = self.statuses();
+        leaders.retain(|(_, it)| it.role == RoleKind::Leader && it.region.peers.len() > 2);
+        let Some((leader, region, key)) = leaders.into_iter().find_map(|(store, it)| {
+            let key = self.keys.iter().find(|key| it.region.contains(key))?.clone();
+            Some((store, it.region, key))
+        }) else {
+            return Ok(None);
+        };
+        let mut followers = Vec::from_iter(region.peers.iter().map(|it| it.store));
+        followers.retain(|it| *it != leader);
+
+        // The leader still hears their writes. They learn from its successor that those are void.
+        for follower in followers.iter().copied() {
+            self.sim().world_mut().cut(leader, follower);
+            self.send(follower, vec![key.clone()], true);
+        }
+        self.work(ms(30))?;
+        followers.iter().for_each(|it| self.sim().world_mut().cut(*it, leader));
+        self.work(ms(400))?;
+        Ok(Some(followers))
+    }
+
+    /// Leaves the entry of a split with a learner alone. Two of the region's four voters are to be destroyed.
+    /// Every majority then includes a survivor, so the repair commits the learner's tail.
+    ///
     /// Needs six stores and no split so far. Returns the stores to destroy.
     pub(super) fn aim_loss(&mut self) -> Result<Vec<StoreId>, String> {
         // The first region must not lag, or any refusal would be excused. So its leader takes no part.

@@ -193,6 +193,13 @@ impl LossRun<'_> {
         let delay = self.rng.u64(..ms(25));
         self.pass(delay)?;
 
+        if absent.is_none()
+            && (self.run.plan.seed - REPAIR_SEEDS) % 11 == 3
+            && let Some(victims) = self.aim_missed_election()?
+        {
+            return Ok((victims, None));
+        }
+
         let mut victims = self.survivors();
         let count = match absent {
             Some(_) => self.rng.usize(2..=victims.len()),
@@ -365,17 +372,22 @@ impl LossRun<'_> {
         if self.rng.u8(..rarity) == 0 {
             let count = self.rng.usize(1..=3);
             let keys = self.rng.choose_multiple(self.keys.iter().cloned(), count);
-            let (began, is_write) = (self.run.cluster.now(), self.rng.u8(..4) > 0);
-            let (is_excused, may_revive) = (false, false);
-            let call = Call { keys, is_write, began, answer: None, is_excused, may_revive };
-
-            let (store, number) = (self.survivors()[0], self.calls.len());
-            let (callback, answer) = KvCallback::pair();
-            self.sim().route(store, RegionId::FIRST, call.request(number), callback);
-            self.open.push((number, store, answer));
-            self.calls.push(call);
+            let is_write = self.rng.u8(..4) > 0;
+            let store = self.survivors()[0];
+            self.send(store, keys, is_write);
         }
         self.pass(STEP)
+    }
+
+    fn send(&mut self, store: StoreId, keys: Vec<Bytes>, is_write: bool) {
+        let (began, number) = (self.run.cluster.now(), self.calls.len());
+        let (is_excused, may_revive) = (false, false);
+        let call = Call { keys, is_write, began, answer: None, is_excused, may_revive };
+
+        let (callback, answer) = KvCallback::pair();
+        self.sim().route(store, RegionId::FIRST, call.request(number), callback);
+        self.open.push((number, store, answer));
+        self.calls.push(call);
     }
 
     fn pass(&mut self, time: Time) -> Result<(), String> {

@@ -85,7 +85,7 @@ async function checkEditor() {
   checkContrasts();
 
   // A draft outlasts the editor, the page's memory, and the run.
-  const draft = '# Mine.\nstores 5\n# <u>An election</u>.\nrun until=leader';
+  const draft = '# On store 2: --stores 5\nstores 5\n# <u>An election</u>.\nrun until=leader';
   typeDraft(draft);
   $('close-editor').click();
   drafts.clear();
@@ -99,7 +99,7 @@ async function checkEditor() {
   $('drafts').dispatchEvent(new Event('change'));
   expect($('text').value === draft, 'a draft is lost when the run changes');
   await submitDraft(draft);
-  expect(servers.length === 5 && about === 'Mine.' && steps[0].text === '<u>An election</u>.' && !drafts.size, 'a new script does not run with its own captions');
+  expect(servers.length === 5 && about === 'On n2: --stores 5' && steps[0].text === '<u>An election</u>.' && !drafts.size, 'a new script does not run with its own captions');
 
   $('line').value = 'run fast';
   $('form').requestSubmit();

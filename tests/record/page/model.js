@@ -36,9 +36,9 @@ function read(next) {
   const story = [];
   run.script.forEach((line, n) => {
     if (!line.startsWith('#')) return;
-    // The page has no room for "Nodes 3 and 4", and calls them n3 and n4.
+    // The page has no room for "Nodes 3 and 4", and calls them n3 and n4. Options such as `--stores 5` stay.
     const text = line.replace(/^#+ ?/, '')
-      .replace(/\b(?:node|store|server)s? (\d(?:(?:, | and | or )\d)*)/gi, (_, ids) => ids.replace(/\d/g, 'n$&'));
+      .replace(/(?<![\w-])(?:node|store|server)s? (\d(?:(?:, | and | or )\d)*)/gi, (_, ids) => ids.replace(/\d/g, 'n$&'));
     if (n && run.script[n - 1].startsWith('#')) { story.at(-1).text += ` ${text}`; return; }
     story.push({ text, line: n + 1, isOwn: line === OWN_ACTIONS });
   });

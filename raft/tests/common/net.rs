@@ -106,10 +106,6 @@ impl Net {
         self.loss.insert((from, to), probability);
     }
 
-    pub fn seed(&mut self, seed: u64) {
-        self.random = fastrand::Rng::with_seed(seed);
-    }
-
     /// Only delivers messages that `keep` accepts.
     pub fn hook(&mut self, keep: impl FnMut(&Message) -> bool + 'static) {
         self.hook = Some(Box::new(keep));
@@ -271,6 +267,10 @@ impl Net {
     pub fn pump(&mut self) {
         self.gather();
         self.deliver(|_| true);
+        self.compare_states();
+    }
+
+    pub fn compare_states(&mut self) {
         let compared = self.checks.compare(&self.nodes);
         self.judge(compared);
     }

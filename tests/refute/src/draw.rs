@@ -104,6 +104,7 @@ impl Draw {
         for setting in Setting::ALL {
             let percent = match setting {
                 Setting::Learners | Setting::DurableState | Setting::SmallAppends => 40,
+                Setting::ReadTags => 50,
                 Setting::Leases => 25,
                 Setting::PreVote | Setting::EagerAppends => 15,
                 _ => 10,

@@ -3,9 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft::{RoleKind, Transition};
+use raftkv_check::panic_text;
 use raftkv_check::shrink::{Attempt, leave_out};
 
-use crate::moves::{Action, Move, Servers, Setup};
+use crate::moves::{Action, Move, Servers, Setting, Setup};
 use crate::run::{Failure, Run};
 
 /// A run whose last move fails.
@@ -18,11 +19,8 @@ pub struct Finding {
 
 /// Carries out a move, and turns a panic into a failure.
 pub fn play_caught(run: &mut Run, step: &Move) -> Result<(), Failure> {
-    catch_unwind(AssertUnwindSafe(|| run.play(step))).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-        Err(Failure::Panic(text.to_owned()))
-    })
+    catch_unwind(AssertUnwindSafe(|| run.play(step)))
+        .unwrap_or_else(|panic| Err(Failure::Panic(panic_text(&*panic).to_owned())))
 }
 
 impl Finding {
@@ -151,11 +149,14 @@ impl Finding {
     }
 }
 
-/// Returns who leads, and what each leader has committed.
+/// Returns who leads, what each leader has committed, and whose options the recovery has changed.
 fn facts(run: &Run) -> Vec<String> {
     let mut facts = Vec::new();
     for (n, node) in &run.net.nodes {
         let raw = &node.raw;
+        if node.config.commit_hints && !run.setup.has(Setting::CommitHints) {
+            facts.push(format!("n{n} restarts with commit hints"));
+        }
         if raw.role() == RoleKind::Leader {
             facts.push(format!("n{n} leads term {}", raw.term()));
             if let Some(term) = raw.term_at(raw.commit()).filter(|term| *term > 0) {

@@ -139,10 +139,13 @@ fn search(args: &RefuteArgs, seed: u64) -> Result<Outcome, String> {
     if is_hung && outcome.violation.is_none() {
         return Err("a call of the core never returns. Look for a loop without an end".to_owned());
     }
-    if !is_hung && workers.into_iter().any(|worker| worker.join().is_err()) {
-        return Err("a server can't start, or panics when it is asked for its state".to_owned());
+    match workers.into_iter().filter(|_| !is_hung).find_map(|worker| worker.join().err()) {
+        Some(panic) => Err(format!(
+            "a server panics at its start, or when it is asked for its state: {}",
+            raftkv_check::panic_text(&*panic)
+        )),
+        None => Ok(outcome),
     }
-    Ok(outcome)
 }
 
 fn work(seed: u64, limits: &Limits, reports: &Sender<Report>) {

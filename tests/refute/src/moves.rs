@@ -28,6 +28,7 @@ pub enum Setting {
     PreVote,
     CheckQuorum,
     Leases,
+    ReadTags,
     /// The servers that don't vote begin as learners, instead of outside of the group.
     Learners,
     /// Servers also campaign when their timers run out, and not only when a move says so.
@@ -169,10 +170,11 @@ impl Display for Setup {
 }
 
 impl Setting {
-    pub const ALL: [Setting; 13] = [
+    pub const ALL: [Setting; 14] = [
         Setting::PreVote,
         Setting::CheckQuorum,
         Setting::Leases,
+        Setting::ReadTags,
         Setting::Learners,
         Setting::Timers,
         Setting::DurableState,

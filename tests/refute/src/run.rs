@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use raft::{Body, Config, Message, NodeId, Proposed, ReadMode, RoleKind};
+use raft::{Body, Config, Message, NodeId, Proposed, ReadMode, ReadTag, RoleKind};
 
 use crate::moves::{Action, Call, Move, Servers, Setting, Setup};
 use crate::rig::safety::Violation;
@@ -96,6 +96,7 @@ impl Run {
             Move::EndFaults => progress = self.recover(),
         }
 
+        self.net.compare_states();
         match &self.net.violation {
             Some(violation) => Err(Failure::Violation(violation.clone())),
             None => progress.map_err(Failure::NoProgress),
@@ -254,6 +255,7 @@ fn configure(config: &mut Config, setup: &Setup) {
             Setting::PreVote => config.pre_vote = true,
             Setting::CheckQuorum => config.check_quorum = true,
             Setting::Leases => (config.read_mode, config.check_quorum) = (ReadMode::Lease, true),
+            Setting::ReadTags => config.read_tag = ReadTag::Given([1; 8]),
             Setting::SmallAppends => config.append_bytes_max = 1,
             Setting::SmallWindow => config.inflight_max = 1,
             Setting::SmallApplies => config.apply_bytes_max = 1,

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use raft::{Entries, Entry, Run as EntryRun};
+use raft::ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode};
+use raft::{Entries, Entry, Run as EntryRun, Transition};
 use raftkv_refute::draw::Limits;
 use raftkv_refute::finding::Finding;
 use raftkv_refute::moves::{Action, Move, Servers, Setting, Setup};
@@ -23,22 +24,36 @@ fn a_short_search_reaches_everything_and_finds_nothing() {
     assert!(tried.events.values().all(|count| *count >= 10), "{tried:?}");
 }
 
-/// The move for a server that doesn't exist stands for a panic of the core.
+/// A voter that doesn't exist stands for a mistake of the core.
 #[test]
 fn a_finding_loses_all_that_it_does_not_need() {
     let settings = vec![Setting::PreVote, Setting::SmallAppends];
-    let setup = Setup { servers: 4, voters: 3, election_ticks: 7, settings };
-    let wrong = Move::At(Action::Propose, 7);
-    let moves = [Move::Elect(1, Servers::first(4)), Move::DropMsgs, wrong, Move::EndFaults];
+    let setup = Setup { servers: 3, voters: 2, election_ticks: 7, settings };
+    let all = Servers::first(3);
+    let changes = vec![(AddLearnerNode, 3), (AddNode, 7), (RemoveNode, 2)];
+    let moves = [
+        Move::Elect(1, all),
+        Move::Exchange(all, Some(1)),
+        Move::Exchange(all, Some(3)),
+        Move::At(Action::Propose, 1),
+        Move::ChangeMembers(1, changes, Transition::JointImplicit),
+        Move::Exchange(all, None),
+        Move::DropMsgs,
+        Move::EndFaults,
+    ];
 
     let finding = Finding::of(&setup, &moves).expect("a failure");
-    assert!(matches!(finding.failure, Failure::Panic(_)));
-    assert_eq!(
-        finding.story()[1].1,
-        "n1 campaigns, and reaches n1, n2, n3 and n4. n1 leads term 1."
-    );
+    assert!(matches!(finding.failure, Failure::NoProgress(_)), "{}", finding.failure);
+    assert_eq!(finding.story()[1].1, "n1 campaigns, and reaches n1, n2 and n3. n1 leads term 1.");
     let lines: Vec<String> = finding.shrunk().story().into_iter().map(|(line, _)| line).collect();
-    assert_eq!(lines, ["group 1", "propose 4"]);
+    assert_eq!(lines, ["group 1", "elect 1", "change-members 1 v5", "end-faults"]);
+}
+
+#[test]
+fn a_panic_is_a_finding() {
+    let setup = Setup { servers: 1, voters: 1, election_ticks: 3, settings: Vec::new() };
+    let failure = Finding::of(&setup, &[Move::At(Action::Propose, 2)]).map(|it| it.failure);
+    assert_eq!(failure, Some(Failure::Panic("a server of this group".to_owned())));
 }
 
 #[test]

@@ -219,11 +219,7 @@ impl Runner {
 }
 
 fn describe_panic(panic: &(dyn Any + Send)) -> String {
-    let text = panic
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("panicked: {}", text.unwrap_or("no message"))
+    format!("panicked: {}", raftkv_check::panic_text(panic))
 }
 
 fn compare(directive: &Directive, actual: &str) -> Option<ScriptFailure> {

@@ -1,5 +1,6 @@
-//! Safety checks for scripts in etcd's notation. The core's [checker](safety) judges Figure 3 and
-//! reads, by the entries that are stored and applied. Scripts also check these rules:
+//! Safety checks for scripts in etcd's notation. The core's [checker](safety) judges reads and
+//! Figure 3, by the entries that are stored and applied. A leader that lacks a committed entry thus
+//! only fails once another entry is applied in its place. Scripts also check these rules:
 //!
 //! * Terms and commit indexes never decrease.
 //! * Votes and acknowledgements are only sent once the data they depend on has been stored.

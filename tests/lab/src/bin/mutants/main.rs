@@ -10,6 +10,8 @@
 //! change to the functions of a stage. It must also find the changed function, and name no other.
 //! A mistake must also fail each check that [`course::promises`] names for it.
 //!
+//! `--suite refute` runs the search on the bugs that name it, and on the variants of the core.
+//!
 //! The suites `node` and `blind` test `harness::node`, with and without the nodes' statuses.
 //! `--list own` selects the mistakes for their two subjects.
 
@@ -128,7 +130,7 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
     let mut suites = Suites::new(root, &lists, graded_stages(root, args, &lists))?;
     let (mut count, mut survivors) = (0, Vec::new());
     let variants = variants(&lists);
-    let (mut graded, mut nodes) = (Vec::new(), Vec::new());
+    let (mut graded, mut others) = (Vec::new(), Vec::new());
     for list in &mut lists {
         if !is_selected(&args.list, &list.name) {
             continue;
@@ -137,7 +139,10 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
         for mutant in std::mem::take(&mut list.mutants) {
             if list.is_variant(&mutant.name) {
                 let (suite, waiting) = match list.name == OWN_RAFT {
-                    true => ("node", &mut nodes),
+                    true => ("node", &mut others),
+                    false if args.suite == ["refute"] && is_in_core(&mutant) => {
+                        ("refute", &mut others)
+                    }
                     false => ("course", &mut graded),
                 };
                 let is_graded = args.caught_by.is_empty()
@@ -151,8 +156,8 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
 
             let is_applicable = if args.suite == ["course"] {
                 is_graded(root, &variants, &mutant)
-            } else if args.suite == ["blind"] {
-                mutant.caught.iter().any(|caught| caught.suite == "blind")
+            } else if args.suite == ["blind"] || args.suite == ["refute"] && args.only.is_empty() {
+                mutant.caught.iter().any(|caught| caught.suite == args.suite[0])
             } else {
                 args.suite != ["stories"] || suites.is_told(&mutant.name)
             };
@@ -184,8 +189,13 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
         }
     }
 
-    let variant_count = graded.len() + nodes.len();
-    let rejected = [suites.rejected(&graded)?, suites.rejected_nodes(&nodes)?].concat();
+    let variant_count = graded.len() + others.len();
+    let (suite, arguments) = match args.suite == ["refute"] {
+        true => ("refute", "--seed 0 --runs 20000 --budget 1h"),
+        false => ("node", "example::"),
+    };
+    let rejected =
+        [suites.rejected(&graded)?, suites.rejected_by(suite, arguments, &others)?].concat();
     if count + variant_count == 0 {
         return Err("no bug matches all options".to_owned());
     }
@@ -203,6 +213,10 @@ fn run(args: &MutantsArgs) -> Result<bool, String> {
 
 fn is_selected(wanted: &[String], name: &String) -> bool {
     wanted.is_empty() || wanted.contains(name)
+}
+
+fn is_in_core(mutant: &Mutant) -> bool {
+    mutant.changes.iter().any(|it| it.file.starts_with("raft/src/"))
 }
 
 /// Returns whether the course's grader must reject this bug.
@@ -328,12 +342,17 @@ impl Suites {
         Ok(rejected.into_iter().flatten().collect())
     }
 
-    /// Returns the names of the variants of the example Raft that fail its suite.
-    fn rejected_nodes(&mut self, variants: &[Mutant]) -> Result<Vec<String>, String> {
+    /// Returns the names of the variants that fail this run of a suite.
+    fn rejected_by(
+        &mut self,
+        suite: &str,
+        arguments: &str,
+        variants: &[Mutant],
+    ) -> Result<Vec<String>, String> {
         let mut rejected = Vec::new();
         for variant in variants {
-            self.prepare("node")?;
-            match self.run("node", variant, "example::", Instant::now() + PATIENCE)? {
+            self.prepare(suite)?;
+            match self.run(suite, variant, arguments, Instant::now() + PATIENCE)? {
                 Verdict::Missed => println!("{}:\n  accepted", variant.name),
                 verdict => rejected.push(format!("{} ({verdict})", variant.name)),
             }
@@ -343,8 +362,7 @@ impl Suites {
 
     /// Returns the stages that run a variant, since a student keeps it for the rest of the course.
     fn stages_that_run(&self, variant: &Mutant) -> Vec<Stage> {
-        let is_in_core = variant.changes.iter().any(|it| it.file.starts_with("raft/src/"));
-        let own = stage_of(&self.root, variant).filter(|_| !is_in_core);
+        let own = stage_of(&self.root, variant).filter(|_| !is_in_core(variant));
         let runs_it = |stage: &&Stage| {
             own.as_ref().is_none_or(|own| {
                 own.name == stage.name || own.needs_stores() && stage.needs_stores()

@@ -17,7 +17,8 @@ pub struct Patience {
     pub request: Time,
     /// For anything that should happen eventually.
     pub must: Time,
-    /// The interval at which to check a condition. A simulation also checks it after its events.
+    /// The interval at which to check a condition. A simulation also checks it after each event,
+    /// unless the last check has sent a request.
     pub poll: Time,
 }
 
@@ -272,6 +273,7 @@ impl {
     ) -> Option<T> {
         let deadline = self.now().saturating_add(time);
         loop {
+            let requests = self.back.requests();
             if let Some(found) = look(self) {
                 return Some(found);
             }
@@ -279,9 +281,11 @@ impl {
                 return None;
             }
 
-            // Time must pass even if `look` causes events.
-            let (now, next) = (self.now(), self.back.next_event_at().unwrap_or(Time::MAX));
+            // A `look` that retries a refused request would otherwise do so after every event.
+            let next = self.back.next_event_at().filter(|_| self.back.requests() == requests);
+            let (now, next) = (self.now(), next.unwrap_or(Time::MAX));
             let latest = deadline.min(now + self.patience.poll.max(1));
+            // Time must pass even if `look` causes events.
             self.run_until(next.max(now + 1).min(latest));
             // Several events may be due at that time.
             while let Some(due) = self.back.next_event_at().filter(|due| *due <= self.now()) {

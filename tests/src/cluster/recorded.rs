@@ -43,6 +43,7 @@ pub(super) struct Recorded {
     pub(super) delays_packets: bool,
     /// A seed of [`crate::chaos`] is running, which measures no waits and writes its own report.
     pub(super) is_in_seed: bool,
+    requests: u64,
     /// The test has been told of a failure of the stores.
     is_failure_seen: Cell<bool>,
     /// The stores as they were before the final check stopped them.
@@ -74,6 +75,7 @@ impl Recorded {
             had_split: false,
             delays_packets: false,
             is_in_seed: false,
+            requests: 0,
             is_failure_seen: Cell::new(false),
             last_sights: None,
             used_keys: BTreeMap::new(),
@@ -125,6 +127,11 @@ impl Recorded {
     /// Returns the time of the next simulated event, if a wait should check its condition then.
     pub(super) fn next_event_at(&mut self) -> Option<Time> {
         self.back.sim_mut().filter(|_| !self.is_in_seed)?.world().next_event_at()
+    }
+
+    /// Returns how many requests have been sent.
+    pub(super) fn requests(&self) -> u64 {
+        self.requests
     }
 
     pub(super) fn has_split(&self) -> bool {
@@ -245,6 +252,7 @@ impl Recorded {
         request: &Request,
         callback: KvCallback,
     ) -> KvCallback {
+        self.requests += 1;
         let now = self.now();
         self.used_keys.extend(request.ops.iter().filter_map(Op::key).map(|key| (key.clone(), now)));
         match &self.history {

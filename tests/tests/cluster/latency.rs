@@ -104,3 +104,15 @@ fn a_wait_ends_as_soon_as_its_condition_holds() {
     };
     assert_eq!(time_of_a_write(ms(2)), time_of_a_write(1));
 }
+
+#[test]
+fn a_wait_that_sends_requests_keeps_its_interval() {
+    let (mut cluster, mut looks) = (Cluster::sim(3, 1), 0);
+    cluster.set_patience(Patience { poll: ms(2), ..Patience::default() });
+    cluster.wait_at_most(ms(100), |cluster| {
+        looks += 1;
+        cluster.submit(harness::StoreId(1), Op::put("k", "v").into());
+        None::<()>
+    });
+    assert_eq!(looks, 51);
+}

@@ -76,6 +76,11 @@ impl<S: TestedState> StateClients<S> {
         }
     }
 
+    /// Returns how many requests have been sent.
+    pub(super) fn requests(&self) -> u64 {
+        (self.pending.len() + self.outcomes.len()) as u64
+    }
+
     pub(super) fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -87,7 +92,7 @@ impl<S: TestedState> StateClients<S> {
         service: Option<&StateService<Ordered<S>>>,
         request: &StateRequest,
     ) -> Ticket {
-        let ticket = Ticket((self.pending.len() + self.outcomes.len()) as u64);
+        let ticket = Ticket(self.requests());
         let Some(service) = service else {
             let why = ReplicaError::Stopped(format!("store {to} is down"));
             self.outcomes.insert(ticket, Err(why));

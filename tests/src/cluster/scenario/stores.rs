@@ -93,6 +93,10 @@ impl<S: TestedState> StateStores<S> {
         self.clients.pending()
     }
 
+    pub(crate) fn requests(&self) -> u64 {
+        self.clients.requests()
+    }
+
     pub(crate) fn next_event_at(&self) -> Option<Time> {
         self.world.next_event_at()
     }

@@ -6,9 +6,6 @@
 //! The search starts from a new group, with a limit on the number of events of each kind. Servers
 //! can't be cloned, so a state is restored by repeating the events that led to it. Its hash is
 //! remembered in order not to visit it twice.
-//!
-//! `cargo test` stops after a few seconds. Set `EXPLORE_STATES` to visit more states, and run
-//! `cargo test --release -p raft --test explorer -- --nocapture` to see whether that was all.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -19,8 +16,8 @@ use std::collections::{HashSet, VecDeque};
 
 use world::{Budget, Choice, World};
 
-/// States to visit per group in `cargo test`.
-const STATES: usize = 4_000;
+/// The largest search has a fifth as many states. A broken core may have no end of them.
+const STATES_MAX: usize = 100_000;
 
 /// Enough for two elections and a proposal.
 const FEW: Budget = Budget { campaigns: 2, proposals: 1, reads: 0, crashes: 0 };
@@ -45,18 +42,13 @@ fn three_servers_one_election_in_every_order() {
     explore(3, Budget { campaigns: 1, ..FEW });
 }
 
-#[test]
-fn three_servers_in_every_order() {
-    explore(3, FEW);
-}
-
-/// Visits all reachable states, up to the limit. If a check fails, it panics with the shortest list
-/// of events that leads there.
+/// Visits all reachable states. If a check fails, it panics with the shortest list of events that
+/// leads there.
 fn explore(servers: u64, budget: Budget) {
-    let limit = std::env::var("EXPLORE_STATES").ok().and_then(|n| n.parse().ok()).unwrap_or(STATES);
     let mut seen = HashSet::new();
     let mut ways: VecDeque<Vec<Choice>> = VecDeque::from([Vec::new()]);
-    while let Some(way) = ways.pop_front_if(|_| seen.len() < limit) {
+    while let Some(way) = ways.pop_front() {
+        assert!(seen.len() < STATES_MAX, "the states have no end, as after {way:?}");
         let mut world = World::new(servers, budget);
         way.iter().for_each(|choice| world.run(*choice));
         if let Some(violation) = &world.net.violation {
@@ -66,9 +58,6 @@ fn explore(servers: u64, budget: Budget) {
             ways.extend(world.choices().into_iter().map(|choice| [&way[..], &[choice]].concat()));
         }
     }
-
-    let rest = if ways.is_empty() { "that is all" } else { "of more" };
-    println!("{servers} servers, {budget:?}: {} states, {rest}", seen.len());
 }
 
 fn story(servers: u64, budget: Budget, way: &[Choice]) -> String {

@@ -457,6 +457,7 @@ impl Total {
             _ if self.stores.is_some_and(|stores| stores < 3 || kind == "members changed") => 0,
             // A repair that refuses everything would do no harm either.
             "loss without a refusal" => (self.repair_seeds * 4 / 5).saturating_sub(15),
+            "tail kept after a missed election" if self.repair_seeds < SEEDS_MIN => 0,
             _ if REPAIR_KINDS.contains(&kind) => self.repair_seeds / 50,
             _ if chaos::TROUBLE_KINDS.contains(&kind) && self.seeds >= SEEDS_MIN => {
                 self.trouble_seeds / 50

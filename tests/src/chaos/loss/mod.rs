@@ -186,19 +186,17 @@ impl LossRun<'_> {
     /// Works for a while, and lets some stores lag. Returns those to destroy, and one that has been away.
     fn draw_loss(&mut self) -> Result<(Vec<StoreId>, Option<StoreId>), String> {
         self.work(ms(300) + self.run.plan.chaos)?;
+        if (self.run.plan.seed - REPAIR_SEEDS) % 11 == 3
+            && let Some(victims) = self.aim_missed_election()?
+        {
+            return Ok((victims, None));
+        }
         let absent = if self.rng.u8(..3) == 0 { Some(self.miss_joins()?) } else { None };
 
         // The loss should often hit a change in its middle.
         (0..3).try_for_each(|_| self.change_regions())?;
         let delay = self.rng.u64(..ms(25));
         self.pass(delay)?;
-
-        if absent.is_none()
-            && (self.run.plan.seed - REPAIR_SEEDS) % 11 == 3
-            && let Some(victims) = self.aim_missed_election()?
-        {
-            return Ok((victims, None));
-        }
 
         let mut victims = self.survivors();
         let count = match absent {

@@ -12,6 +12,10 @@ use crate::rig::{Kind, Net, Node, build, id, server};
 /// An exchange ends after this many rounds, even if the servers never stop sending.
 const ROUNDS_MAX: u32 = 40;
 
+/// A move may deliver this many messages, and ten for each that was in flight before it. More are
+/// a flood, in which a run would never end.
+const MESSAGES_MAX: usize = 20_000;
+
 /// After the faults, a group has this many election timeouts to commit. So many split votes in a
 /// row don't happen by chance.
 const RECOVERY_TIMEOUTS: u32 = 400;
@@ -20,7 +24,7 @@ const RECOVERY_TIMEOUTS: u32 = 400;
 pub enum Failure {
     Violation(Violation),
     Panic(String),
-    /// The group doesn't commit after the faults have ended, for this reason.
+    /// The group doesn't commit after the faults have ended, or never comes to rest.
     NoProgress(String),
 }
 
@@ -39,6 +43,8 @@ pub struct Run {
     pub setup: Setup,
     /// The messages that have arrived or are lost.
     past: Vec<Message>,
+    /// The length of `past` from which on the current move is a flood.
+    flood_at: usize,
     proposals: u32,
 }
 
@@ -54,11 +60,12 @@ impl Run {
         net.reports_snapshots = true;
         net.on_violation = |_| {};
         net.nodes.values_mut().for_each(|it| it.keeps_state = setup.has(Setting::DurableState));
-        Run { net, setup: setup.clone(), past: Vec::new(), proposals: 0 }
+        Run { net, setup: setup.clone(), past: Vec::new(), flood_at: 0, proposals: 0 }
     }
 
     /// Carries out a move, which must only name servers of the group. The core may panic.
     pub fn play(&mut self, step: &Move) -> Result<(), Failure> {
+        self.flood_at = self.past.len() + MESSAGES_MAX + 10 * self.net.wire.len();
         let mut progress = Ok(());
         match *step {
             Move::Elect(n, with) => {
@@ -99,6 +106,9 @@ impl Run {
         self.net.compare_states();
         match &self.net.violation {
             Some(violation) => Err(Failure::Violation(violation.clone())),
+            None if self.is_flooded() => {
+                Err(Failure::NoProgress("the servers flood each other with messages".to_owned()))
+            }
             None => progress.map_err(Failure::NoProgress),
         }
     }
@@ -110,6 +120,10 @@ impl Run {
     /// Returns the sender, the receiver and the kind of each message so far.
     pub fn sent(&self) -> impl Iterator<Item = (u64, u64, Kind)> {
         self.past.iter().chain(&self.net.wire).map(label)
+    }
+
+    fn is_flooded(&self) -> bool {
+        self.past.len() >= self.flood_at
     }
 
     fn act(&mut self, action: Action, n: u64) {
@@ -150,7 +164,7 @@ impl Run {
         let is_due = |it: &Message| among.has(it.from.get()) && among.has(it.to.get());
         for _ in 0..rounds {
             let due = self.net.take(|message| is_due(message) && travels(&message.body));
-            if due.is_empty() {
+            if due.is_empty() || self.is_flooded() {
                 return;
             }
             self.past.extend_from_slice(&due);
@@ -219,7 +233,7 @@ impl Run {
                 self.hint_at_missed_changes();
             }
 
-            if self.net.violation.is_some() {
+            if self.net.violation.is_some() || self.is_flooded() {
                 break;
             }
             self.tick(all);

@@ -25,6 +25,10 @@ fn a_follower_reports_a_split_if_the_parent_has_no_leader() {
 
     rig.keep_up(parent, false);
     assert_eq!((rig.owner("g"), owner_after_two_passes()), (parent, child));
+
+    // The next request may come before the next beat.
+    rig.change(crate::directory::Change::Begin).unwrap();
+    assert_eq!(service.context.with_latest(|it| it.find(b"g").unwrap().region.id), child);
 }
 
 #[test]

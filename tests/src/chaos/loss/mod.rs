@@ -177,6 +177,7 @@ impl LossRun<'_> {
         self.recover_offline()?;
 
         self.lags = if absent.is_some() { all_keys() } else { self.differing_replicas() };
+        self.note_first_tail();
         victims.iter().for_each(|store| self.destroy(*store));
         self.victims = victims;
         self.sim().world_mut().heal();
@@ -248,6 +249,7 @@ impl LossRun<'_> {
 
         self.count("repaired cluster lost again", 1);
         self.lags = self.differing_replicas();
+        self.note_first_tail();
         earlier.iter().take(2).for_each(|store| self.destroy(*store));
         Ok(())
     }
@@ -277,21 +279,23 @@ impl LossRun<'_> {
     }
 
     fn differing_replicas(&mut self) -> Vec<Arc<Region>> {
-        let mut lags = self.ranges(|it, other| {
+        self.ranges(|it, other| {
             it.region.epoch != other.region.epoch
                 || it.region.id == RegionId::FIRST && it.applied != other.applied
-        });
+        })
+    }
 
-        // The first region's tail may report a merge that a survivor has missed, or the end of a move.
-        // With a leader, the directory would then drop the only copy of those keys.
+    /// The first region's tail may report a merge that a survivor has missed, or the end of a move.
+    /// With a leader, the directory would then drop the only copy of those keys. A leader that
+    /// survives may only append that tail after the loss.
+    fn note_first_tail(&mut self) {
         let mut statuses = self.statuses().into_iter().map(|(_, it)| it);
         let tail = statuses.find(|it| it.region.id == RegionId::FIRST && it.applied < it.last);
         if let Some(first) = tail
-            && (!lags.is_empty() || self.is_moving())
+            && (!self.lags.is_empty() || self.is_moving())
         {
-            lags.push(first.region);
+            self.lags.push(first.region);
         }
-        lags
     }
 
     /// Returns whether the directory has a region leave any store.

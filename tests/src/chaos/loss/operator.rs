@@ -28,6 +28,7 @@ impl LossRun<'_> {
     pub(super) fn operate(&mut self) -> Result<Appraisal, String> {
         let mut operator = self.draw_operator();
         self.pass(GRACE)?;
+        self.note_first_tail();
 
         let Appraisal { regions, prices, .. } = self.repeat(&mut operator)?;
         self.listed = Some(regions.into_iter().map(|(region, _)| region).collect());

@@ -153,18 +153,22 @@ impl<'a> Damage<'a> {
         });
         let mut merged = self.directory.rows().filter(|row| row.standing == Standing::Merged);
         merged.all(|row| plan.removed.contains(&row.region.id))
-            && !self.directory.rows().any(|row| self.has_only_leaving_copies(row))
+            && !self.directory.rows().any(|row| self.may_lose_by_move(row))
             && (plan.is_harmless || is_outdated)
     }
 
-    /// Returns whether the end of a move would make the survivors delete all that they have of a region.
-    fn has_only_leaving_copies(&self, row: &Row) -> bool {
-        let has_data = |peer: &&Peer| {
-            let mut reports = self.copies.iter().map(|it| &it.report);
-            reports.any(|it| (it.region.id, it.peer) == (row.region.id, peer.id))
+    /// Returns whether the end of a move would make a survivor delete a copy that nothing can replace.
+    fn may_lose_by_move(&self, row: &Row) -> bool {
+        let newest = |is_leaving: bool| {
+            let holds = |copy: &&Report| {
+                let mut peers = row.peers.iter().filter(|peer| peer.is_leaving == is_leaving);
+                copy.region.id == row.region.id && peers.any(|peer| peer.id == copy.peer)
+            };
+            self.copies.iter().map(|it| &it.report).filter(holds).map(|it| it.commit).max()
         };
-        let mut holders = row.peers.iter().filter(has_data).peekable();
-        holders.peek().is_some() && holders.all(|peer| peer.is_leaving)
+        // With a majority, the staying copies catch up by themselves.
+        let staying = newest(false);
+        newest(true) > staying && (staying.is_none() || self.is_lost(row.region.id))
     }
 
     /// Returns whether a copy's region has a majority, or gets one when all survivors open their replicas.

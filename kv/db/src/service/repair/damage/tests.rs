@@ -196,3 +196,24 @@ fn no_tail_of_the_first_region_is_committed_while_a_leaving_peer_has_the_last_co
         assert_eq!(fates[0].1.map(Fate::is_refusal), Some(is_refused));
     }
 }
+
+/// Store 2 stays, but has missed entries that only the leaving store 1 still has.
+#[test]
+fn no_tail_of_the_first_region_is_committed_while_a_leaving_peer_has_the_newest_copy() {
+    for (staying_commit, is_refused) in [(4, true), (5, false)] {
+        let (mut book, lost) = (Book::new(4), [3, 4].map(StoreId).into());
+        let id = book.owner(b"k");
+        book.place(id, &[2, 3, 4], true);
+
+        let mut replicas = Vec::from([1, 2].map(|store| replica(&book.first, store)));
+        for own in &mut replicas {
+            own.tail.insert(tail(&own.report, None)).last = LogId::new(1, 6);
+        }
+        let [leaving, mut staying] = [1, 2].map(|store| replica(&book.row(id).region, store));
+        (staying.report.commit, staying.report.applied) = (staying_commit, staying_commit);
+        replicas.extend([leaving, staying]);
+
+        let fates = Damage::new(&book.directory, &lost, replicas.into_iter()).fates();
+        assert_eq!(fates[0].1.map(Fate::is_refusal), Some(is_refused));
+    }
+}

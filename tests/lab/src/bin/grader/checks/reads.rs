@@ -346,11 +346,11 @@ fn many_reads() {
     let mut group = with_unknown_commits(|_| {});
     for (when, due) in [("before", POSTPONED_MAX), ("after", READS)] {
         say(&format!("n1 gets {READS} reads {when} its first commit."));
-        let first = group.read(1);
-        for number in 1..READS {
+        group.read(1);
+        for _ in 1..READS {
             scene::step();
-            let context = [&first[..], &number.to_le_bytes()].concat();
-            let _ = group.node(1).raw.read_index(context.into());
+            let context = group.checks.ask();
+            let _ = group.node(1).raw.read_index(context);
         }
         group.catch_up(1);
         group.beat(1, 1);

@@ -63,6 +63,35 @@ fn a_store_that_has_missed_splits_and_merges_serves_without_the_first_region() {
     }
 }
 
+/// Its replica still takes itself for a voter, but no leader will ever call on it.
+#[test]
+fn a_store_that_has_missed_its_removal_from_a_region_serves_without_the_first_region() {
+    for seed in 0..3 {
+        let mut cluster = Cluster::sim(3, seed);
+        cluster.ignore_history();
+        let [_, moved] = ["a", "m"].map(|key| cluster.must_split(key).id);
+        // With the next write, S3 saves that the splits are committed.
+        cluster.run_for(ms(1000));
+        cluster.must_put("", "in the first region");
+        cluster.must_agree_in_all_regions();
+        cluster.stop_server(S3);
+        cluster.must_remove_peer(moved, S3);
+        cluster.run_for(ms(1000));
+
+        cluster.add_filter(Drop(Which::all().region(RegionId::FIRST)));
+        // Without a leader of the first region, no beat says that S3 lags, so it serves its own clients.
+        [S1, S2].into_iter().for_each(|store| cluster.stop_server(store));
+        [S1, S2, S3].into_iter().for_each(|store| cluster.start_server(store));
+        cluster.run_for(ms(3000));
+        let mut route = |ops| cluster.route_within(S3, Request::new(ops), ms(20_000));
+        assert!(route(vec![Op::put("z", "1")]).is_ok(), "seed {seed}");
+        assert!(route(vec![Op::put("b", "2"), Op::put("z", "2")]).is_ok(), "seed {seed}");
+        let found = route(vec![Op::get("z")]).map(|it| it.results);
+        assert_eq!(found, Ok(vec![OpResult::Value(Some("2".into()))]), "seed {seed}");
+        cluster.heal();
+    }
+}
+
 /// If S3 relayed its requests, they would go to S1, and be lost with it.
 #[test]
 fn a_store_that_lags_for_one_beat_serves_its_own_clients() {

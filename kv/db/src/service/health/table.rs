@@ -86,6 +86,8 @@ pub(crate) struct HealthTable {
     pub(crate) regions: BTreeMap<RegionId, (StoreId, Lead)>,
     /// The regions whose last known leader has resigned or restarted, and when.
     vacant: BTreeMap<RegionId, Duration>,
+    /// The regions whose replica on this store knows no leader, and since when.
+    pub(crate) leaderless: BTreeMap<RegionId, Duration>,
     /// The reports that the local directory may lack, each with its sender.
     pub(crate) reports: BTreeMap<RegionId, (StoreId, Change)>,
 }
@@ -101,6 +103,7 @@ impl HealthTable {
             ended_at: None,
             regions: BTreeMap::new(),
             vacant: BTreeMap::new(),
+            leaderless: BTreeMap::new(),
             reports: BTreeMap::new(),
         }
     }
@@ -284,6 +287,13 @@ impl HealthTable {
 
     pub(crate) fn leader(&self, region: RegionId, now: Duration) -> Option<StoreId> {
         self.lead(region, now).map(|(store, _)| store)
+    }
+
+    /// Returns the leader of a region that the local replica doesn't follow, e.g. since it has missed
+    /// its own removal. A leader that has failed sends no beat after the replica has given up on it.
+    pub(crate) fn unfollowed_leader(&self, region: RegionId, now: Duration) -> Option<StoreId> {
+        let waited = now.saturating_sub(*self.leaderless.get(&region)?);
+        self.leader(region, now).filter(|leader| self.silence(*leader, now) < waited)
     }
 
     /// Returns whether another store has taken over a region that `store` has led in `term`.

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::step::Step;
 use crate::directory::tests::Book;
 use crate::machine::tests::rig::Rig;
-use crate::service::health::beat::Lead;
+use crate::service::health::beat::{Beat, Lead};
 
 #[test]
 fn a_follower_reports_a_split_if_the_parent_has_no_leader() {
@@ -78,4 +78,29 @@ fn a_leader_whose_successor_is_never_heard_resigns_even_without_a_replica() {
     host.0.lock().now += context.timing.pass;
     let pass = service.upkeep.tick(&|_| false).pass.expect("a pass is due");
     assert!(pass.resigned.contains(&(region, TERM)));
+}
+
+#[test]
+fn a_replica_without_a_leader_asks_the_one_whose_beats_go_on() {
+    let scene = Scene::new(None);
+    let context = &scene.service.context;
+    let beat = || {
+        let leads = vec![Lead::new(RegionId::FIRST, TERM, 0, 0)];
+        context.health().lock().hear(TWO, Beat { leads, ..Beat::default() }, context.now());
+    };
+    let tick = || {
+        scene.service.tick();
+        scene.host.0.lock().now += Duration::from_millis(10);
+    };
+
+    // It may have failed since its last beat, and the outcome of a request would then be unknown.
+    beat();
+    let answer = scene.write();
+    (0..3).for_each(|_| tick());
+    assert!(scene.is_quiet());
+
+    beat();
+    tick();
+    scene.answer_request(&done());
+    assert_eq!(answer.try_recv(), Ok(done()));
 }

@@ -8,7 +8,7 @@ use raft::ReadMode;
 use raftstore::disk::sim::{Crash, Fault};
 use raftstore::{RegionId, StoreChange, StoreId};
 
-use crate::chaos::regions::{Backups, RegionPlan};
+use crate::chaos::regions::{RegionPlan, Replies};
 use crate::chaos::resources::ResourcePlan;
 use crate::chaos::trouble::{TroublePlan, is_trouble_seed};
 use crate::chaos::{Cuts, Injected, REPAIR_SEEDS, loss};
@@ -108,7 +108,7 @@ pub(super) struct Chaos {
     /// A store that crashes repeatedly, and the number of crashes left.
     flapping: Option<(StoreId, u32)>,
     pub(super) joining: Option<Joining>,
-    pub(super) backups: Backups,
+    pub(super) replies: Replies,
 }
 
 const STORES_MAX: usize = 7;
@@ -129,7 +129,7 @@ impl Chaos {
             done: Vec::new(),
             flapping: None,
             joining: None,
-            backups: Backups::default(),
+            replies: Replies::default(),
         }
     }
 
@@ -263,7 +263,7 @@ impl Chaos {
     pub(super) fn change_regions(&mut self, sim: &mut SimCluster) {
         for seed in self.faults.regions.draw_faults(&mut self.varieties) {
             if self.keeps_next()
-                && let Some(name) = self.faults.regions.inject(sim, seed, &self.backups)
+                && let Some(name) = self.faults.regions.inject(sim, seed, &self.replies)
             {
                 self.count(name, sim.now());
             }

@@ -98,8 +98,10 @@ impl RegionPlan {
         &self,
         sim: &mut SimCluster,
         seed: u64,
-        backups: &Backups,
+        Replies { backups, answers }: &Replies,
     ) -> Option<&'static str> {
+        answers.lock().drain(..).for_each(|answer| sim.world_mut().note(answer));
+
         let rng = &mut fastrand::Rng::with_seed(seed);
         let mut stores = sim.stores();
         rng.shuffle(&mut stores);
@@ -108,7 +110,12 @@ impl RegionPlan {
         let region = rng.choice(&regions).filter(|it| it.region.id != RegionId::FIRST);
         let count = rng.u64(self.replicas_min.min(stores.len() as u64)..=stores.len() as u64);
 
-        let ignored = || KvCallback::new(drop);
+        let noted = || {
+            let answers = Arc::clone(answers);
+            KvCallback::new(move |answer: Answer| {
+                answers.lock().push(format!("{through:?} has answered {answer:?}"));
+            })
+        };
         let mut ask = |what: String, call: &dyn Fn(&KvService)| {
             sim.world_mut().note(format!("{through:?} is asked to {what}"));
             sim.with_service(through, &mut |service| call(service));
@@ -116,33 +123,35 @@ impl RegionPlan {
         match *rng.choice(&self.faults)? {
             RegionFault::Split => {
                 let key = Bytes::from(*rng.choice(&self.split_keys)?);
-                ask(format!("split at {key:?}"), &|it| it.split(key.clone(), ignored()));
+                ask(format!("split at {key:?}"), &|it| it.split(key.clone(), noted()));
                 Some("split asked")
             }
             RegionFault::Merge => {
                 let id = region?.region.id;
-                ask(format!("merge {id:?}"), &|it| it.merge(id, ignored()));
+                ask(format!("merge {id:?}"), &|it| it.merge(id, noted()));
                 Some("merge asked")
             }
             RegionFault::Move if count >= self.replicas_min => {
                 let (id, to) = (region?.region.id, &stores[..count as usize]);
-                ask(format!("move {id:?} to {to:?}"), &|it| it.place(id, to.to_vec(), ignored()));
+                ask(format!("move {id:?} to {to:?}"), &|it| it.place(id, to.to_vec(), noted()));
                 Some("move asked")
             }
             RegionFault::Transfer => {
                 let (id, to) = (region?.region.id, *rng.choice(&stores)?);
-                ask(format!("let {to:?} lead {id:?}"), &|it| it.transfer(id, to, ignored()));
+                let transfer =
+                    rng.choice([KvService::transfer, KvService::transfer_and_confirm])?;
+                ask(format!("let {to:?} lead {id:?}"), &|it| transfer(it, id, to, noted()));
                 Some("transfer asked")
             }
             RegionFault::RegionBytes if rng.u8(..4) == 0 => {
                 ask("choose the size of regions".to_owned(), &|it| {
-                    it.set_auto_region_bytes(ignored());
+                    it.set_auto_region_bytes(noted());
                 });
                 Some("size of regions set")
             }
             RegionFault::RegionBytes => {
                 let bytes = rng.choice([0, 600, 2000])?;
-                ask(format!("split at {bytes} bytes"), &|it| it.set_region_bytes(bytes, ignored()));
+                ask(format!("split at {bytes} bytes"), &|it| it.set_region_bytes(bytes, noted()));
                 Some("size of regions set")
             }
             RegionFault::Backup => {
@@ -151,12 +160,20 @@ impl RegionPlan {
             }
             RegionFault::Replicas if count >= self.replicas_min => {
                 sim.world_mut().note(format!("{count} replicas"));
-                change_stores(sim, &StoreChange::Replicas(count), ignored());
+                change_stores(sim, &StoreChange::Replicas(count), noted());
                 Some("replicas set")
             }
             RegionFault::Move | RegionFault::Replicas => None,
         }
     }
+}
+
+/// What the stores have answered to the operator.
+#[derive(Default)]
+pub(super) struct Replies {
+    pub(super) backups: Backups,
+    /// Those that the trace has yet to get.
+    answers: Arc<Mutex<Vec<String>>>,
 }
 
 /// The sum of the accounts in each complete backup.

@@ -1,7 +1,8 @@
-//! Clients that move amounts between accounts. All accounts together always hold 0.
+//! Clients that move amounts between accounts. All accounts together always hold 0, and none is
+//! ever deleted.
 
 use bytes::Bytes;
-use kv_db::{Answer, Op, OpResult, Request, Response};
+use kv_db::{Answer, Cf, Op, OpResult, Program, Request, Response};
 
 use crate::clients::TestClient;
 
@@ -17,19 +18,26 @@ pub(crate) fn sum<'a>(balances: impl Iterator<Item = Option<&'a [u8]>>) -> Resul
 enum Asked {
     Transfer,
     Audit,
+    Survey,
+    /// Of the account at this position.
+    Watch(usize),
+    /// A transfer that depends on that, and reads the account first.
+    Guarded(usize),
 }
 
 pub(crate) struct BankClient {
     rng: fastrand::Rng,
     asked: Asked,
-    /// As of the last audit.
+    /// As of the last audit or `WATCH`.
     seen: Vec<Option<Bytes>>,
+    /// The account that the last request has watched, and its token.
+    watched: Option<(usize, i64)>,
 }
 
 impl BankClient {
     pub(crate) fn new(seed: u64) -> BankClient {
         let rng = fastrand::Rng::with_seed(seed);
-        BankClient { rng, asked: Asked::Transfer, seen: vec![None; ACCOUNTS.len()] }
+        BankClient { rng, asked: Asked::Transfer, seen: vec![None; ACCOUNTS.len()], watched: None }
     }
 
     pub(crate) fn audit() -> Request {
@@ -56,27 +64,103 @@ impl BankClient {
         let further = if self.rng.bool() { self.transfer() } else { Vec::new() };
         [vec![check], self.transfer(), further].concat()
     }
+
+    /// Also watches a second account, which may be in another region.
+    fn watch(&mut self, account: usize) -> Vec<Op> {
+        let token = self.rng.i64(..);
+        let watch = |account: usize| {
+            let key = Bytes::from(ACCOUNTS[account]);
+            let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
+            [Op::get(key.clone()), expiry, Op::Watch { key, token }]
+        };
+        [account, self.account()].into_iter().flat_map(watch).collect()
+    }
+
+    fn guarded_transfer(&mut self, account: usize, token: i64) -> Vec<Op> {
+        let mut check = Op::unwritten(ACCOUNTS[account], token);
+        check.set_dependent(3);
+        [vec![check, Op::get(ACCOUNTS[account])], self.transfer()].concat()
+    }
+
+    /// Lists the accounts from one end or the other, reads one, and counts them.
+    fn survey(&mut self) -> Vec<Op> {
+        let (cf, start, end) = (Cf::Default, Bytes::from("bank "), Bytes::from("bank!"));
+        let count = Op::Count { cf, start: start.clone(), end: end.clone() };
+        let (limit, reverse) = (u32::MAX, self.rng.bool());
+        let scan = Op::Scan { cf, start, end, limit, reverse, keys_only: true };
+        vec![scan, Op::get(ACCOUNTS[0]), count]
+    }
+
+    /// A survey sees each region at another moment, so it only has to find each known account once.
+    fn check_survey(&self, results: &[OpResult]) -> Result<(), String> {
+        let [OpResult::Pairs { pairs, .. }, OpResult::Value(_), OpResult::Count(count)] = results
+        else {
+            return Err(format!("a survey gets {results:?}"));
+        };
+        let keys = || pairs.iter().map(|(key, _)| key);
+        let mut known = ACCOUNTS.iter().zip(&self.seen).filter(|(_, balance)| balance.is_some());
+
+        let is_right = (keys().is_sorted_by(|a, b| a < b) || keys().is_sorted_by(|a, b| a > b))
+            && known.all(|(account, _)| keys().any(|key| key == account))
+            && (pairs.len()..=ACCOUNTS.len()).contains(&(*count as usize));
+        is_right
+            .then_some(())
+            .ok_or_else(|| format!("a survey misses or repeats keys: {results:?}"))
+    }
 }
 
 impl TestClient for BankClient {
     fn next(&mut self) -> Option<Request> {
-        let (asked, ops) = match self.rng.u8(..10) {
-            0..4 => (Asked::Transfer, self.transfer()),
-            4 | 5 => (Asked::Transfer, self.watched_transfer()),
+        let (asked, ops) = match (self.watched.take(), self.rng.u8(..12)) {
+            (Some((account, token)), _) => {
+                (Asked::Guarded(account), self.guarded_transfer(account, token))
+            }
+            (_, 0..4) => (Asked::Transfer, self.transfer()),
+            (_, 4 | 5) => (Asked::Transfer, self.watched_transfer()),
             // Its results show the sum while it holds the locks.
-            6 => (Asked::Audit, [self.transfer(), BankClient::audit().ops].concat()),
-            7 => (Asked::Audit, vec![Op::scan("bank ", "bank!", u32::MAX)]),
+            (_, 6) => (Asked::Audit, [self.transfer(), BankClient::audit().ops].concat()),
+            (_, 7) => (Asked::Audit, vec![Op::scan("bank ", "bank!", u32::MAX)]),
+            (_, 8) => (Asked::Survey, self.survey()),
+            (_, 9) => {
+                let account = self.account();
+                (Asked::Watch(account), self.watch(account))
+            }
             _ => (Asked::Audit, BankClient::audit().ops),
         };
         self.asked = asked;
-        Some(Request::new(ops))
+        Some(Request { partial: matches!(asked, Asked::Survey), ..Request::new(ops) })
+    }
+
+    fn as_program(&mut self, request: &Request) -> Option<Program> {
+        let is_fit = matches!(self.asked, Asked::Audit | Asked::Guarded(_))
+            && !request.ops.iter().any(Op::is_range);
+        (is_fit && self.rng.u8(..4) == 0)
+            .then(|| Program::new(request.ops.clone(), Vec::new(), true))
     }
 
     fn told(&mut self, answer: &Answer) -> Result<(), String> {
-        let (Asked::Audit, Ok(response)) = (self.asked, answer) else { return Ok(()) };
-        let balances = BankClient::check(response)?;
-        if balances.len() == ACCOUNTS.len() {
-            self.seen = balances;
+        let Ok(response) = answer else { return Ok(()) };
+        match (self.asked, &response.results[..]) {
+            (Asked::Audit, _) => {
+                let balances = BankClient::check(response)?;
+                if balances.len() == ACCOUNTS.len() {
+                    self.seen = balances;
+                }
+            }
+            (Asked::Survey, results) => self.check_survey(results)?,
+            (
+                Asked::Watch(account),
+                [OpResult::Value(balance), _, OpResult::Integer(token), ..],
+            ) => {
+                self.seen[account].clone_from(balance);
+                self.watched = Some((account, *token));
+            }
+            (Asked::Guarded(account), [OpResult::Exists(true), OpResult::Value(balance), ..])
+                if *balance != self.seen[account] =>
+            {
+                return Err(format!("a watch has missed a write to {}", ACCOUNTS[account]));
+            }
+            _ => {}
         }
         Ok(())
     }

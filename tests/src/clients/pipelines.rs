@@ -17,9 +17,10 @@ use crate::clients::TestClient;
 const PLACES: [&str; 5] = ["b", "h", "n", "t", "zy"];
 const SHARED: [&str; 2] = ["d hot", "y hot"];
 
+/// Its keys are its arguments, of which it may only declare some.
 const SCRIPT: &str = "local counts = {}
-    for at, key in ipairs(KEYS) do counts[at] = redis.call('incr', key) end
-    return {ok = table.concat(counts, ' ') .. ' ' .. redis.call('get', KEYS[1])}";
+    for at, key in ipairs(ARGV) do counts[at] = redis.call('incr', key) end
+    return {ok = table.concat(counts, ' ') .. ' ' .. redis.call('get', ARGV[1])}";
 
 pub(crate) struct PipelineClient {
     rng: fastrand::Rng,
@@ -54,7 +55,10 @@ impl TestClient for PipelineClient {
     fn as_program(&mut self, request: &Request) -> Option<Program> {
         // Without Lua, a program of plain commands has the same reads, checks and writes.
         (self.is_write && self.rng.u8(..6) == 0).then(|| match cfg!(feature = "stores") {
-            true => Program::eval(SCRIPT, self.keys.to_vec(), Vec::new()),
+            true => {
+                let declared = self.rng.choice([0, 2, 4, 4]).unwrap_or_default();
+                Program::eval(SCRIPT, self.keys[..declared].to_vec(), self.keys.to_vec())
+            }
             false => Program::new(request.ops.clone(), Vec::new(), true),
         })
     }

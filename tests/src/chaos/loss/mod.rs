@@ -629,7 +629,7 @@ impl LossRun<'_> {
         }
 
         // The earlier backups have lists in place of accounts.
-        self.run.chaos.backups = backups;
+        self.run.chaos.replies.backups = backups;
         self.run.judge()?;
         self.run.cluster.must_join(None);
         Ok(())

@@ -15,7 +15,7 @@
 //! the squared loads. A store that was full has no room to take anything back.
 //!
 //! While half of the stores are silent, not counting those being removed, the planner only carries
-//! out removals, since the rest would have to take all data.
+//! out removals and follows the number of replicas. Otherwise, the rest would have to take all data.
 
 mod repair;
 mod size;

@@ -95,11 +95,11 @@ impl Planner<'_> {
 
     fn needs_repair(&self, row: &Row) -> bool {
         let is_removal = || row.wanted().any(|id| self.stores.is(id, |store| store.is_leaving));
-        let is_sound = row.wanted().count() == self.replicas(row)
-            && row.wanted().all(|id| self.may_keep(row, id));
+        let has_number = row.wanted().count() == self.replicas(row);
+        let is_sound = has_number && row.wanted().all(|id| self.may_keep(row, id));
         // The size of a region is unknown until its leader has been heard.
         let is_known = || self.overview.news(row).is_some() || !self.overview.has_majority(row);
-        !is_sound && is_known() && (!self.is_half_silent() || is_removal())
+        !is_sound && is_known() && (!self.is_half_silent() || is_removal() || !has_number)
     }
 
     /// The stores in `held` keep their regions.

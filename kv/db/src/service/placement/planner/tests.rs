@@ -332,6 +332,18 @@ fn nothing_changes_while_half_of_the_stores_are_silent() {
 }
 
 #[test]
+fn regions_follow_the_number_of_replicas_while_half_of_the_stores_are_silent() {
+    for (replicas, before) in [(3, &[1][..]), (1, &[1, 2, 3])] {
+        let mut cluster = Cluster::new(6, replicas);
+        cluster.add(before, MIB);
+        cluster.silence(&[4, 5, 6], DEAD);
+        let [(_, stores)] = &cluster.plans()[..] else { panic!("no plan for {replicas}") };
+        assert_eq!(stores.len() as u64, replicas);
+        assert!(stores.iter().all(|store| *store <= 3), "{stores:?}");
+    }
+}
+
+#[test]
 fn a_move_to_a_store_that_falls_silent_is_taken_back() {
     let mut cluster = Cluster::loaded(&[9, 1, 1, 0, 0], 3);
     let region = cluster.add(&[1, 2, 3], MIB);

@@ -121,7 +121,8 @@ impl Router {
         let regions: Vec<RegionId> = steps.iter().map(|(region, _)| *region).collect();
 
         let router = Arc::clone(self);
-        let callbacks = gather(steps.len(), move |answers| {
+        let mut callbacks = gather(steps.len() + 1, move |mut answers| {
+            answers.pop();
             let failed = regions.into_iter().zip(&answers).filter(|(_, it)| it.is_err());
             run.failed.extend(failed.map(|(region, _)| region));
             if slow_at <= router.context.now() {
@@ -129,6 +130,8 @@ impl Router {
             }
             router.advance(run, answers);
         });
+        // Even if all answers come at once, the next step waits for the end of this function.
+        let end = callbacks.pop().expect("there is one more than steps");
         let waiting = Arc::new(Mutex::new(Vec::from_iter(callbacks.into_iter().map(Some))));
 
         for (at, (region, body)) in steps.into_iter().enumerate() {
@@ -162,6 +165,7 @@ impl Router {
                 callback.answer(Err(Refusal::Timeout.into()));
             }
         });
+        end.answer(Ok(Response::default()));
     }
 
     fn conclude(self: &Arc<Self>, run: Run, outcome: Outcome) {

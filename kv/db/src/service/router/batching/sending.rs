@@ -40,6 +40,8 @@ impl Router {
         let bytes: usize = job.request.ops.iter().map(Op::bytes).sum();
         let weight = job.request.ops.len() + REGION_KEYS * regions.len() + bytes / KEY_BYTES;
         let (at, now) = (usize::from(weight > LIGHT_KEYS), self.context.now());
+        // What is due already goes first, so this request is the last that its own turn starts.
+        self.take_turns(|_| {});
         self.take_turns(|it| it.windows[at].add((job, regions), weight, now));
     }
 

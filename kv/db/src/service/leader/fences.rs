@@ -102,7 +102,7 @@ impl Fences {
     fn look(&self, region: RegionId, request: &[u8], callback: KvCallback) -> Option<KvCallback> {
         let ops = Delegated::decode(Body::ForBatch, request).map_or(request, |it| it.request);
         let mut ops = Ops::read(ops).into_iter().flatten().flatten().peekable();
-        if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. })) {
+        if ops.peek().is_some_and(|op| matches!(op, Op::Check { .. } | Op::Unwritten { .. })) {
             return Some(callback);
         }
         let writes = ops.filter(|op| !op.is_read_only() && !matches!(op, Op::Watch { .. }));

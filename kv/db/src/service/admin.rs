@@ -4,6 +4,7 @@
 //! shows its effect. If it can't be carried out, it fails with [`Error::Rejected`], which says why.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use raftstore::{RegionId, StoreChange, StoreId};
@@ -15,7 +16,8 @@ use crate::directory::{Standing, Zone};
 use crate::machine::callback::KvCallback;
 use crate::service::repair::Appraisal;
 use crate::service::router::admin::Goal;
-use crate::service::router::transfer::Transfer;
+use crate::service::router::transfer::transfer;
+use crate::service::task;
 
 impl KvService {
     /// Returns all regions in the order of their keys, according to this store's directory.
@@ -44,7 +46,7 @@ impl KvService {
     /// Makes `key` the first key of a region, which is never merged automatically.
     pub fn split(&self, key: Bytes, callback: KvCallback) {
         match self.placement.admit_first_split() {
-            Ok(()) => self.router.pursue(Goal::Split(key), self.timed(callback)),
+            Ok(()) => self.pursue(Goal::Split(key), callback),
             Err(why) => callback.answer(Err(why)),
         }
     }
@@ -52,9 +54,7 @@ impl KvService {
     /// Merges a region of at most 4 MiB into its left neighbor.
     pub fn merge(&self, region: RegionId, callback: KvCallback) {
         match self.placement.admit_merge(region) {
-            Ok(()) => {
-                self.router.pursue(Goal::Merge { region, is_by_hand: true }, self.timed(callback));
-            }
+            Ok(()) => self.pursue(Goal::Merge { region, is_by_hand: true }, callback),
             Err(why) => callback.answer(Err(why)),
         }
     }
@@ -63,19 +63,19 @@ impl KvService {
     /// of them dies or leaves.
     pub fn place(&self, region: RegionId, stores: Vec<StoreId>, callback: KvCallback) {
         match self.placement.check_move(region, &stores) {
-            Ok(()) => self.router.pursue(Goal::Place(region, stores), self.timed(callback)),
+            Ok(()) => self.pursue(Goal::Place(region, stores), callback),
             Err(why) => callback.answer(Err(why)),
         }
     }
 
     /// Sets the size above which a region splits. With 0, none splits or merges by itself.
     pub fn set_region_bytes(&self, bytes: u64, callback: KvCallback) {
-        self.router.pursue(Goal::RegionBytes(bytes), self.timed(callback));
+        self.pursue(Goal::RegionBytes(bytes), callback);
     }
 
     /// Lets the cluster choose that size, so that it has just enough regions to use all stores.
     pub fn set_auto_region_bytes(&self, callback: KvCallback) {
-        self.router.pursue(Goal::AutoRegionBytes, self.timed(callback));
+        self.pursue(Goal::AutoRegionBytes, callback);
     }
 
     #[must_use]
@@ -111,9 +111,13 @@ impl KvService {
     /// Like [`KvService::transfer`], but only succeeds, and keeps the planner away, once the store leads.
     pub fn transfer_and_confirm(&self, region: RegionId, to: StoreId, callback: KvCallback) {
         match self.check_live(region) {
-            Ok(()) => Transfer::start(&self.context, region, to, callback),
+            Ok(()) => task::answer(callback, transfer(Arc::clone(&self.context), region, to)),
             Err(why) => callback.answer(Err(why)),
         }
+    }
+
+    fn pursue(&self, goal: Goal, callback: KvCallback) {
+        task::answer(self.timed(callback), Arc::clone(&self.router).pursue(goal));
     }
 
     fn check_live(&self, region: RegionId) -> Result<(), Error> {
@@ -131,7 +135,7 @@ impl KvService {
         accepts_loss: bool,
         callback: KvCallback<Appraisal>,
     ) {
-        self.placement.repairs.step(stores, accepts_loss, callback);
+        task::answer(callback, Arc::clone(&self.placement.repairs).step(stores, accepts_loss));
     }
 
     /// Sets the zone of this store, or with `None`, clears it. The cluster remembers it once all
@@ -148,7 +152,7 @@ impl KvService {
 
     /// Keeps the leaders in a zone, as long as its stores are well.
     pub fn set_leader_zone(&self, zone: Option<Zone>, callback: KvCallback) {
-        self.router.pursue(Goal::LeaderZone(zone), self.timed(callback));
+        self.pursue(Goal::LeaderZone(zone), callback);
     }
 
     #[must_use]

@@ -6,7 +6,6 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use raftstore::forward::Call;
 use raftstore::{Refusal, RegionId, StoreId};
 
 use super::{Backup, Backups, Source};
@@ -17,8 +16,10 @@ use crate::engine::{MemEngine, RegionState};
 use crate::machine::callback::KvCallback;
 use crate::machine::flatten::Head;
 use crate::persist::snapshot::{RegionSnapshot, begin_backup};
+use crate::service::context::Context;
 use crate::service::leader::views::{self, View, ViewRequest};
 use crate::service::router::transaction::mismatch;
+use crate::service::task::{self, Failure, Reply};
 
 /// Consecutive pairs of a backup.
 #[derive(Debug)]
@@ -61,7 +62,8 @@ pub fn write_backup<E: From<io::Error>>(
 
     let mut blocks = begin_backup(download.state(), out)?;
     while !download.is_done() {
-        let (rest, Page { cf, pairs }) = wait(Box::new(|callback| download.next(callback)))?;
+        let next = async { Ok(download.next().await.map(|page| (download, page))?) };
+        let (rest, Page { cf, pairs }) = wait(Box::new(|callback| task::answer(callback, next)))?;
         blocks.pairs(cf, pairs.iter().map(|(key, value)| (&key[..], &value[..])))?;
         download = rest;
     }
@@ -69,43 +71,20 @@ pub fn write_backup<E: From<io::Error>>(
 }
 
 impl Backups {
-    fn keep_renewing(&self, claim: Weak<ViewClaim>) {
-        self.context.later(self.context.timing.timeout, move || {
-            let Some(alive) = claim.upgrade() else { return };
-            if let Some(backups) =
-                alive.backups.upgrade().filter(|it| !it.context.timers.is_stopped())
-            {
-                alive.tell_stores(&backups, &ViewRequest::Renew);
-                backups.keep_renewing(claim);
-            }
-        });
-    }
-
     /// Asks for a page until the deadline. That's safe, since a view keeps its latest page.
-    fn fetch_page(
-        self: &Arc<Self>,
-        at: (StoreId, Ticket),
-        request: ViewRequest,
-        deadline: Duration,
-        callback: KvCallback,
-    ) {
-        let (backups, again) = (Arc::clone(self), request.clone());
-        let callback = KvCallback::new(move |answer: Answer| match answer {
-            Err(why) if why.is_unknown() => {
-                let context = Arc::clone(&backups.context);
-                context.retry(why, Duration::ZERO, deadline, callback, move |callback| {
-                    backups.fetch_page(at, again, deadline, callback);
-                });
+    async fn fetch_page(&self, at: (StoreId, Ticket), request: &ViewRequest) -> Answer {
+        let context = &self.context;
+        let deadline = context.now() + context.timing.backup_page;
+        loop {
+            // A request that was lost must leave time for another one.
+            let until = deadline.min(context.now() + context.timing.timeout);
+            match self.ask_views(at, request, until).await {
+                Err(why) if why.is_unknown() => {
+                    context.pause(why, Duration::ZERO, deadline).await?
+                }
+                answer => return answer,
             }
-            answer => callback.answer(answer),
-        });
-        // A request that was lost must leave time for another one.
-        self.ask_views(
-            at,
-            &request,
-            deadline.min(self.context.now() + self.context.timing.timeout),
-            callback,
-        );
+        }
     }
 
     /// Sends a request to the store that has some of a backup's views.
@@ -114,10 +93,8 @@ impl Backups {
         (store, backup): (StoreId, Ticket),
         request: &ViewRequest,
         deadline: Duration,
-        callback: KvCallback,
-    ) {
-        let call = Call::new(RegionId::FIRST, request.encode(store, backup), callback, deadline);
-        self.context.forwarder.route(call, Some(store));
+    ) -> Reply {
+        self.context.ask_store((store, RegionId::FIRST), request.encode(store, backup), deadline)
     }
 }
 
@@ -144,7 +121,7 @@ impl Download {
             backup: views[0].lock,
             stores: views.iter().map(|view| view.store).collect(),
         });
-        backups.keep_renewing(Arc::downgrade(&claim));
+        task::spawn(keep_renewing(Arc::clone(&backups.context), Arc::downgrade(&claim)));
         Ok(Box::new(Download { claim, head, views, parts, start: Vec::new() }))
     }
 
@@ -158,39 +135,21 @@ impl Download {
     }
 
     /// Fetches the next page, which must exist.
-    fn next(mut self: Box<Self>, callback: KvCallback<(Box<Download>, Page)>) {
-        let Some(backups) = self.claim.backups.upgrade() else {
-            return callback.answer(Err(Refusal::ShuttingDown.into()));
-        };
-        if let Some(page) = self.next_here(&backups) {
-            return callback.answer(page.map(|page| (self, page)));
-        }
-
-        let (store, request) = self.request();
-        let at = (store, self.claim.backup);
-        let fetched = KvCallback::new(move |answer| {
-            callback.answer(self.advance(answer).map(|page| (self, page)));
-        });
-        backups.fetch_page(
-            at,
-            request,
-            backups.context.now() + backups.context.timing.backup_page,
-            fetched,
-        );
-    }
-
-    /// Returns the next page if that takes no other store.
-    fn next_here(&mut self, backups: &Backups) -> Option<Answer<Page>> {
-        if let (cf @ Cf::Session, _) = *self.parts.front()? {
+    async fn next(&mut self) -> Answer<Page> {
+        let backups = self.claim.backups.upgrade().ok_or(Refusal::ShuttingDown)?;
+        if let (cf @ Cf::Session, _) = self.parts[0] {
             self.parts.pop_front();
             let pairs = self.head.private_pairs().into_iter();
             let pairs = pairs.map(|(key, value)| (key.into(), value.into())).collect();
-            return Some(Ok(Page { cf, pairs }));
+            return Ok(Page { cf, pairs });
         }
 
-        let (store, request) = self.request();
-        (store == backups.context.store())
-            .then(|| self.advance(backups.leader.use_views(self.claim.backup, &request)))
+        let ((store, request), backup) = (self.request(), self.claim.backup);
+        let answer = match store == backups.context.store() {
+            true => backups.leader.use_views(backup, &request),
+            false => backups.fetch_page((store, backup), &request).await,
+        };
+        self.advance(answer)
     }
 
     fn request(&self) -> (StoreId, ViewRequest) {
@@ -221,30 +180,12 @@ impl Download {
         Ok(Page { cf, pairs })
     }
 
-    pub(super) fn load(
-        mut self: Box<Self>,
-        mut pages: Vec<Page>,
-        callback: KvCallback<RegionSnapshot>,
-    ) {
-        // With callbacks, each local page would take more of the stack.
-        let backups = self.claim.backups.upgrade();
-        while let Some(page) = backups.as_ref().and_then(|backups| self.next_here(backups)) {
-            match page {
-                Ok(page) => pages.push(page),
-                Err(why) => return callback.answer(Err(why)),
-            }
+    pub(super) async fn load(mut self: Box<Self>) -> Result<RegionSnapshot, Failure> {
+        let mut pages = Vec::new();
+        while !self.is_done() {
+            pages.push(self.next().await?);
         }
-        if self.is_done() {
-            return callback.answer(assemble(self.state(), pages));
-        }
-
-        self.next(KvCallback::new(move |answer: Answer<(Box<Download>, Page)>| match answer {
-            Ok((download, page)) => {
-                pages.push(page);
-                download.load(pages, callback);
-            }
-            Err(why) => callback.answer(Err(why)),
-        }));
+        Ok(assemble(self.state(), pages)?)
     }
 }
 
@@ -265,19 +206,28 @@ fn assemble(state: &RegionState, pages: Vec<Page>) -> Answer<RegionSnapshot> {
     Ok(RegionSnapshot::new(engine.snapshot(), state))
 }
 
+async fn keep_renewing(context: Arc<Context>, claim: Weak<ViewClaim>) {
+    loop {
+        context.sleep(context.timing.timeout).await;
+        match claim.upgrade() {
+            Some(claim) if !context.timers.is_stopped() => claim.tell_stores(&ViewRequest::Renew),
+            _ => return,
+        }
+    }
+}
+
 impl ViewClaim {
-    fn tell_stores(&self, backups: &Backups, request: &ViewRequest) {
+    fn tell_stores(&self, request: &ViewRequest) {
+        let Some(backups) = self.backups.upgrade() else { return };
         let deadline = backups.context.now() + backups.context.timing.lock;
         for store in &self.stores {
-            backups.ask_views((*store, self.backup), request, deadline, KvCallback::new(drop));
+            backups.ask_views((*store, self.backup), request, deadline);
         }
     }
 }
 
 impl Drop for ViewClaim {
     fn drop(&mut self) {
-        if let Some(backups) = self.backups.upgrade() {
-            self.tell_stores(&backups, &ViewRequest::Release);
-        }
+        self.tell_stores(&ViewRequest::Release);
     }
 }

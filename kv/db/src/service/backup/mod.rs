@@ -14,7 +14,6 @@
 pub(crate) mod download;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use raftstore::RegionId;
 
@@ -24,8 +23,9 @@ use super::leader::Leader;
 use super::router::Router;
 use super::router::cut::Share;
 use super::router::transaction::{Purpose, Transaction};
+use super::task::{self, Failure, Reply};
 use crate::command::Request;
-use crate::command::answer::{Answer, Error};
+use crate::command::answer::Answer;
 use crate::command::remedy::Remedy;
 use crate::machine::callback::KvCallback;
 use crate::persist::snapshot::RegionSnapshot;
@@ -54,7 +54,7 @@ impl Backup {
     pub fn load(self, callback: KvCallback<RegionSnapshot>) {
         match self.0 {
             Source::Snapshot(snapshot) => callback.answer(Ok(*snapshot)),
-            Source::Views(download) => download.load(Vec::new(), callback),
+            Source::Views(download) => task::answer(callback, download.load()),
         }
     }
 }
@@ -70,49 +70,38 @@ impl Backups {
         Backups { context: Arc::clone(&router.context), leader: Arc::clone(&router.leader), router }
     }
 
-    pub(crate) fn take(self: &Arc<Self>, callback: KvCallback<Backup>) {
-        self.attempt(self.context.now() + self.context.timing.backup, callback);
-    }
+    pub(crate) async fn take(self: Arc<Self>) -> Result<Backup, Failure> {
+        let context = &self.context;
+        let deadline = context.now() + context.timing.backup;
+        loop {
+            // Reading the first region also brings the local directory up to date.
+            let why = match Reply::to(|done| context.snapshot(RegionId::FIRST, done)).await {
+                Ok(first) if !first.has_ledger() => return Ok(first.into()),
+                Ok(_) => match self.pin_views().await {
+                    Ok(download) => return Ok(Backup(Source::Views(download))),
+                    Err(why) if why.allows_retry(true) => why,
+                    Err(why) => return Err(why.into()),
+                },
+                Err(why) if Remedy::of(&why) == Remedy::Reroute => why,
+                Err(why) => return Err(why.into()),
+            };
 
-    /// Reads the first region, which also brings the local directory up to date.
-    fn attempt(self: &Arc<Self>, deadline: Duration, callback: KvCallback<Backup>) {
-        let backups = Arc::clone(self);
-        let read = KvCallback::new(move |first: Answer<RegionSnapshot>| match first {
-            Ok(first) if !first.has_ledger() => callback.answer(Ok(first.into())),
-            Ok(_) => backups.lock_all(deadline, callback),
-            Err(why) if Remedy::of(&why) == Remedy::Reroute => {
-                backups.try_again(why, deadline, callback);
+            if deadline <= context.now() {
+                return Err(Failure(why, context.explain_any()));
             }
-            Err(why) => callback.answer(Err(why)),
-        });
-        self.context.snapshot(RegionId::FIRST, read);
-    }
-
-    fn lock_all(self: Arc<Self>, deadline: Duration, callback: KvCallback<Backup>) {
-        let directory = self.context.shared.directory.read();
-        let shares = directory.live().map(|row| Share::empty(&row.region)).collect();
-        drop(directory);
-
-        let transaction = Transaction::new(Request::default(), Purpose::Backup, shares);
-        let (router, until) =
-            (Arc::clone(&self.router), self.context.now() + self.context.timing.timeout);
-        router.transact(transaction, until, move |_, outcome| {
-            match outcome.flatten().and_then(|views| Download::new(&self, &views)) {
-                Ok(download) => callback.answer(Ok(Backup(Source::Views(download)))),
-                Err(why) if why.allows_retry(true) => self.try_again(why, deadline, callback),
-                Err(why) => callback.answer(Err(why)),
-            }
-        });
-    }
-
-    /// Each attempt holds up the clients of all regions, so they get some time in between.
-    fn try_again(self: Arc<Self>, why: Error, deadline: Duration, callback: KvCallback<Backup>) {
-        let context = Arc::clone(&self.context);
-        if deadline <= context.now() {
-            return callback.fail(why, context.explain_any());
+            // Each attempt holds up the clients of all regions, so they get some time in between.
+            context.pause(why, context.timing.backup_pause, deadline).await?;
         }
-        context.retry(why, context.timing.backup_pause, deadline, callback, move |callback| {
-            self.attempt(deadline, callback);
-        });
+    }
+
+    /// Locks all regions at once, which makes their leaders pin views.
+    async fn pin_views(self: &Arc<Self>) -> Answer<Box<Download>> {
+        let Context { shared, timing, .. } = &*self.context;
+        let shares = shared.directory.read().live().map(|row| Share::empty(&row.region)).collect();
+        let transaction = Transaction::new(Request::default(), Purpose::Backup, shares);
+
+        let deadline = self.context.now() + timing.timeout;
+        let views = self.router.transact(transaction, deadline).await.flatten()?;
+        Download::new(self, &views)
     }
 }

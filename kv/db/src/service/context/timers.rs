@@ -1,19 +1,21 @@
-//! Puts work off until a later tick. Every retry of the service goes through [`Context::retry`].
+//! Lets a task wait for a later tick. Every retry of the service goes through [`Context::pause`].
 
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftstore::Refusal;
 
 use super::Context;
-use crate::command::answer::Error;
-use crate::machine::callback::KvCallback;
+use crate::command::answer::{Answer, Error};
+use crate::service::task::{Done, Reply};
 
-type Work = Box<dyn FnOnce() + Send>;
+type Sleeper = (Duration, Done<()>);
 
-/// Work for the first tick after each time. `None` once the store has stopped.
-pub(crate) struct Timers(Mutex<Option<Vec<(Duration, Work)>>>);
+/// What waits for the first tick after each time. `None` once the store has stopped.
+pub(crate) struct Timers(Mutex<Option<Vec<Sleeper>>>);
 
 impl Timers {
     pub(crate) fn new() -> Timers {
@@ -28,56 +30,74 @@ impl Timers {
         self.0.lock().as_ref().is_some_and(|all| !all.is_empty())
     }
 
-    /// Does the work that is due.
+    /// Ends the waits that are over.
     pub(crate) fn tick(&self, now: Duration) {
         let take_due = |all: &mut Vec<_>| all.extract_if(.., |(due, _)| *due <= now).collect();
-        let due: Vec<(Duration, Work)> = self.0.lock().as_mut().map(take_due).unwrap_or_default();
-        due.into_iter().for_each(|(_, work)| work());
+        let due: Vec<Sleeper> = self.0.lock().as_mut().map(take_due).unwrap_or_default();
+        due.into_iter().for_each(|(_, done)| done.send(()));
     }
 
-    /// Does all work at once, now and in the future.
+    /// Ends all waits at once, now and in the future.
     pub(crate) fn stop(&self) {
         let all = self.0.lock().take().unwrap_or_default();
-        all.into_iter().for_each(|(_, work)| work());
+        all.into_iter().for_each(|(_, done)| done.send(()));
+    }
+}
+
+/// A limit on the wait for one or more replies. `None` once it is over.
+pub(crate) struct Timeout(Option<Reply<()>>);
+
+impl Timeout {
+    /// Returns `None` unless the reply comes in time. It can then still be awaited.
+    pub(crate) async fn wait<T>(&mut self, reply: &mut Reply<T>) -> Option<T> {
+        let first = poll_fn(|context| {
+            if let Poll::Ready(result) = Pin::new(&mut *reply).poll(context) {
+                return Poll::Ready(Some(result));
+            }
+            self.0.take_if(|sleep| Pin::new(sleep).poll(context).is_ready());
+            if self.0.is_none() { Poll::Ready(None) } else { Poll::Pending }
+        });
+        first.await
     }
 }
 
 impl Context {
-    /// Runs `work` at the first tick after a pause, or when the store stops.
-    pub(crate) fn later(&self, pause: Duration, work: impl FnOnce() + Send + 'static) {
-        let due = self.now() + pause;
-        let mut timers = self.timers.0.lock();
-        let Some(all) = &mut *timers else {
-            drop(timers);
-            return work();
-        };
+    /// Ends at the first tick after a pause, or when the store stops.
+    pub(crate) fn sleep(&self, pause: Duration) -> Reply<()> {
+        Reply::of(|done| {
+            let due = self.now() + pause;
+            let mut timers = self.timers.0.lock();
+            let Some(all) = &mut *timers else { return done.send(()) };
 
-        all.push((due, Box::new(work)));
-        drop(timers);
-        self.host.wake();
+            all.push((due, done));
+            drop(timers);
+            self.host.wake();
+        })
     }
 
-    /// Calls `again` after a pause, for an attempt that has failed with `why`. Once the deadline has
-    /// passed, that is the answer. [`Error::allows_retry`] says whether to come here.
-    pub(crate) fn retry<T: 'static>(
-        self: &Arc<Self>,
+    pub(crate) fn timeout(&self, time: Duration) -> Timeout {
+        Timeout(Some(self.sleep(time)))
+    }
+
+    /// Waits before the next attempt, after one has failed with `why`. Once the deadline has passed,
+    /// that is the error. [`Error::allows_retry`] says whether to come here.
+    pub(crate) async fn pause(
+        &self,
         why: Error,
         pause: Duration,
         deadline: Duration,
-        callback: KvCallback<T>,
-        again: impl FnOnce(KvCallback<T>) + Send + 'static,
-    ) {
+    ) -> Answer<()> {
         if deadline <= self.now() {
-            return callback.answer(Err(why));
+            return Err(why);
         }
 
-        let context = Arc::clone(self);
-        self.later(pause, move || match context.timers.is_stopped() {
-            false => again(callback),
+        self.sleep(pause).await;
+        match self.timers.is_stopped() {
+            false => Ok(()),
             // A refusal would claim that no attempt has had an effect.
-            true if why.is_unknown() => callback.answer(Err(why)),
-            true => callback.answer(Err(Refusal::ShuttingDown.into())),
-        });
+            true if why.is_unknown() => Err(why),
+            true => Err(Refusal::ShuttingDown.into()),
+        }
     }
 
     /// Returns the time that decides whether a wait is over. Once the store has stopped, all are.

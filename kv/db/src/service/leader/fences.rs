@@ -28,6 +28,7 @@ use crate::command::encoding::Ops;
 use crate::engine::rows::ledger;
 use crate::machine::callback::KvCallback;
 use crate::service::context::courier::invalid;
+use crate::service::task;
 
 /// A region, and a random number.
 pub(crate) type FenceId = (RegionId, u64);
@@ -58,7 +59,10 @@ impl Leader {
             self.fences.change(|all| _ = all.entry(id).or_insert(Fence { keys, held: Vec::new() }));
             // The lane's store may fail, or find another leader.
             let leader = Arc::clone(self);
-            self.context.later(self.context.timing.fence, move || leader.remove_fence(id));
+            task::spawn(async move {
+                leader.context.sleep(leader.context.timing.fence).await;
+                leader.remove_fence(id);
+            });
         }
         Ok(Response::default())
     }

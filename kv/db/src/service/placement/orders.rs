@@ -1,6 +1,7 @@
 //! Runs the [`planner`] on the leader of the first region, and carries out its orders.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftstore::{Region, RegionId, StoreId};
@@ -11,6 +12,7 @@ use crate::command::step::Step;
 use crate::directory::Change;
 use crate::machine::callback::KvCallback;
 use crate::service::router::admin::Goal;
+use crate::service::task;
 
 /// After a plan without orders, the planner skips one pass for each this many regions.
 const REGIONS_PER_PAUSE: usize = 500;
@@ -59,12 +61,11 @@ impl Placement {
 
     /// If an order fails, the planner gives it again.
     fn carry_out_order(&self, order: Order) {
-        let ignored = || KvCallback::new(drop);
         match order {
             Order::Place { region, plan, stores } => {
                 log::info!("region {region}: moving to the stores {stores:?}");
                 let change = Change::Place { region, plan, stores, is_by_hand: false };
-                self.context.send_step(RegionId::FIRST, &Step::Directory(change), ignored());
+                self.context.send_step(RegionId::FIRST, &Step::Directory(change));
             }
             Order::MoveVote { from, to } => {
                 log::info!(
@@ -73,17 +74,17 @@ impl Placement {
                 );
                 self.context.host.move_vote(RegionId::FIRST, from, to);
             }
-            Order::Transfer { region, to } => self.router.transfer(region, to, ignored()),
+            Order::Transfer { region, to } => {
+                self.router.transfer(region, to, KvCallback::new(drop))
+            }
             Order::RegionBytes(bytes) => {
-                self.context.send_step(
-                    RegionId::FIRST,
-                    &Step::Directory(Change::FitRegionBytes(bytes)),
-                    ignored(),
-                );
+                let change = Change::FitRegionBytes(bytes);
+                self.context.send_step(RegionId::FIRST, &Step::Directory(change));
             }
             Order::Merge(_, region) => {
                 if self.admit_merge(region).is_ok() {
-                    self.router.pursue(Goal::Merge { region, is_by_hand: false }, ignored());
+                    let merge = Goal::Merge { region, is_by_hand: false };
+                    task::start(Arc::clone(&self.router).pursue(merge));
                 }
             }
         }

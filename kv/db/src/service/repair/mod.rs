@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft::ConfState;
-use raftstore::forward::Call;
 use raftstore::store::repair::{Repair, Report, placeholder};
 use raftstore::{Region, RegionId, StoreId};
 
@@ -38,9 +37,9 @@ use crate::command::answer::{Answer, Error};
 use crate::command::step::Step;
 use crate::directory::{Change, Directory};
 use crate::engine::rows::ledger;
-use crate::machine::callback::KvCallback;
 use crate::service::context::Context;
-use crate::service::context::courier::{gather, invalid};
+use crate::service::context::courier::invalid;
+use crate::service::task::{self, Failure, Reply};
 
 /// The result of one step.
 #[derive(Clone, Debug)]
@@ -83,31 +82,23 @@ struct Watch {
     regions: BTreeMap<RegionId, (Vec<Report>, Duration)>,
 }
 
-/// One step, between its questions.
-struct Round {
-    lost: BTreeSet<StoreId>,
-    accepts_loss: bool,
-    is_fencing: bool,
-    callback: KvCallback<Appraisal>,
-}
-
 impl Repairs {
     pub(super) fn new(context: Arc<Context>, start: u64) -> Arc<Repairs> {
         Arc::new(Repairs { context, start, watch: Mutex::default() })
     }
 
-    pub(crate) fn step(
-        self: &Arc<Self>,
+    pub(crate) async fn step(
+        self: Arc<Self>,
         named: BTreeSet<StoreId>,
         accepts_loss: bool,
-        callback: KvCallback<Appraisal>,
-    ) {
-        match self.check(named) {
-            Ok((lost, survivors)) => {
-                self.ask_all(survivors, Round { lost, accepts_loss, is_fencing: false, callback });
-            }
-            Err(why) => callback.answer(Err(why)),
-        }
+    ) -> Result<Appraisal, Failure> {
+        let (mut lost, survivors) = self.check(named)?;
+        let survey = self.survey(survivors, &BTreeSet::new()).await;
+        let (appraisal, unfenced) = self.appraise(survey, &mut lost, accepts_loss)?;
+        let Some(survivors) = unfenced else { return Ok(appraisal) };
+
+        let survey = self.survey(survivors, &lost).await;
+        Ok(self.appraise(survey, &mut lost, accepts_loss)?.0)
     }
 
     /// Returns whether a store only counts as alive here because this one has just started.
@@ -140,35 +131,39 @@ impl Repairs {
         Err(Error::Rejected(why))
     }
 
-    fn ask(&self, question: &Question, callback: KvCallback) {
+    fn ask(&self, question: &Question) -> Reply {
         let deadline = self.context.now() + self.context.timing.reply;
-        let call = Call::new(RegionId::FIRST, question.encode(), callback, deadline);
-        self.context.forwarder.route(call, Some(question.to));
+        self.context.ask_store((question.to, RegionId::FIRST), question.encode(), deadline)
     }
 
-    fn ask_all(self: &Arc<Self>, survivors: BTreeSet<StoreId>, round: Round) {
-        let fence = if round.is_fencing { round.lost.clone() } else { BTreeSet::new() };
-        let (repairs, asked) = (Arc::clone(self), survivors.clone());
+    /// Asks the survivors what they have, after they have fenced these stores.
+    async fn survey(&self, survivors: BTreeSet<StoreId>, fence: &BTreeSet<StoreId>) -> Survey {
+        let ask = |to: &StoreId| self.ask(&Question { fence: fence.clone(), ..Question::new(*to) });
+        let answers = task::all(survivors.iter().map(ask)).await;
 
-        let callbacks = gather(survivors.len(), move |answers| {
-            let read = |answer: Answer| Inventory::of(answer?).map_err(invalid);
-            let answers = asked.into_iter().zip(answers.into_iter().map(read));
-            repairs.on_survey(Survey::new(repairs.context.store(), answers), round);
-        });
-        for (to, callback) in survivors.into_iter().zip(callbacks) {
-            self.ask(&Question { fence: fence.clone(), ..Question::new(to) }, callback);
-        }
+        let read = |answer: Answer| Inventory::of(answer?).map_err(invalid);
+        Survey::new(self.context.store(), survivors.into_iter().zip(answers.into_iter().map(read)))
     }
 
-    fn on_survey(self: &Arc<Self>, mut survey: Survey, mut round: Round) {
+    /// Judges a survey, and gives the next orders. If those need the fences of all survivors first,
+    /// it also returns these stores.
+    fn appraise(
+        &self,
+        mut survey: Survey,
+        lost: &mut BTreeSet<StoreId>,
+        accepts_loss: bool,
+    ) -> Answer<(Appraisal, Option<BTreeSet<StoreId>>)> {
+        let block = |veto: &Veto| {
+            Ok((Appraisal::of(Vec::new(), Progress::Blocked(veto.to_string())), None))
+        };
         let fenced = survey.any(|it| &it.fenced);
-        let new = &round.lost - &fenced;
-        round.lost.extend(&fenced);
-        let first = match survey.check(&round.lost) {
+        let new = &*lost - &fenced;
+        lost.extend(&fenced);
+        let first = match survey.check(lost) {
             Ok(first) => first,
             Err(veto) => {
                 *self.watch.lock() = Watch::default();
-                return round.block(&match veto {
+                return block(&match veto {
                     Veto::Alive(store) if self.is_too_early_to_miss(store) => {
                         Veto::Starting(self.context.store())
                     }
@@ -180,7 +175,7 @@ impl Repairs {
         let directory = self.context.shared.directory.read().clone();
         let replicas =
             survey.inventories.values_mut().flat_map(|it| std::mem::take(&mut it.replicas));
-        let damage = Damage::new(&directory, &round.lost, replicas);
+        let damage = Damage::new(&directory, lost, replicas);
         let is_first_lost = damage.is_lost(RegionId::FIRST);
 
         // Only the log of a lost region can lack a join.
@@ -189,50 +184,48 @@ impl Repairs {
             strangers.iter().find(|id| !is_first_lost && id.0 >= first.region.next_store)
         {
             let why = format!("no store {id}; `raftkv ctl stores` lists their ids");
-            return round.callback.answer(Err(Error::Rejected(why)));
+            return Err(Error::Rejected(why));
         }
-        if let Err(veto) = survey.check_joins(&first.region, &round.lost) {
-            return round.block(&veto);
+        if let Err(veto) = survey.check_joins(&first.region, lost) {
+            return block(&veto);
         }
 
         // Once the repair is under way and the first region has a leader, this store catches up.
-        let is_resumed = round.accepts_loss && new.is_empty();
+        let is_resumed = accepts_loss && new.is_empty();
         let latest_rows = survey.inventories.get(&first.store).map(|it| it.directory);
         if latest_rows != Some(checksum(&directory)) && (!is_resumed || is_first_lost) {
-            return round.block(&Veto::Newer(first.store));
+            return block(&Veto::Newer(first.store));
         }
 
         let fates = damage.fates();
-        let survivors = survivors_in(&first.region, &round.lost);
+        let survivors = survivors_in(&first.region, lost);
         let is_hit =
             |(_, fate): &(_, Option<Fate>)| matches!(fate, Some(Fate::Continues(_) | Fate::Merged));
-        let has_work =
-            fates.iter().any(is_hit) || placeholder(&first.region, &round.lost).is_some();
+        let has_work = fates.iter().any(is_hit) || placeholder(&first.region, lost).is_some();
         let is_hopeless = fates[0].1.is_some_and(Fate::is_refusal);
         if let Some(&Report { store, .. }) =
             damage.applying().pop().filter(|_| is_hopeless && !is_resumed)
         {
-            return round.block(&Veto::Starting(store));
+            return block(&Veto::Starting(store));
         }
 
-        let mut awaited = BTreeSet::new();
+        let (mut awaited, mut unfenced) = (BTreeSet::new(), None);
         let progress = if !is_resumed && (is_hopeless || !has_work) {
             Progress::Needless
-        } else if !round.accepts_loss {
+        } else if !accepts_loss {
             Progress::Planned
-        } else if survey.inventories.values().all(|it| it.fenced == round.lost) {
+        } else if survey.inventories.values().all(|it| it.fenced == *lost) {
             let starts = survey.inventories.values().map(|it| it.start).collect();
             self.watch.lock().look(starts, &damage, self.context.now());
-            awaited = self.advance(&damage, &fates, &survivors, &round.lost);
+            awaited = self.advance(&damage, &fates, &survivors, lost);
             match awaited.is_empty() {
                 true if is_hopeless => Progress::Needless,
                 true => Progress::Done,
                 false => Progress::Working,
             }
-        } else if round.is_fencing {
-            Progress::Working
         } else {
-            return self.ask_all(survivors, Round { is_fencing: true, ..round });
+            unfenced = Some(survivors.clone());
+            Progress::Working
         };
 
         let regions = fates.into_iter().filter_map(|(region, fate)| Some((region, fate?)));
@@ -250,7 +243,7 @@ impl Repairs {
                 appraisal.prices.insert(region.id, price);
             }
         }
-        round.callback.answer(Ok(appraisal));
+        Ok((appraisal, unfenced))
     }
 
     /// Returns how many entries a store lacked in the last beat about a region, and the age of that.
@@ -304,7 +297,7 @@ impl Repairs {
         commits.retain(|(id, _)| self.is_stuck(*id));
         for to in survivors.iter().filter(|_| !commits.is_empty()) {
             let question = Question { commits: commits.clone(), ..Question::new(*to) };
-            self.ask(&question, KvCallback::new(drop));
+            self.ask(&question);
         }
         damage.commits().map(|(id, _)| id).collect()
     }
@@ -335,7 +328,7 @@ impl Repairs {
                 orders.entry(to).or_default().push(Repair::Expel(peer.store));
             } else if let Some(join) = join {
                 let body = Admin::Stores(join).encode();
-                self.context.ask(RegionId::FIRST, body, self.context.now(), KvCallback::new(drop));
+                self.context.ask(RegionId::FIRST, body, self.context.now());
             }
         }
 
@@ -359,14 +352,14 @@ impl Repairs {
                 // It can't retire, but neither can it ever serve again.
                 Some(Fate::Merged) => {
                     let step = Step::Directory(Change::Remove(id));
-                    self.context.send_step(RegionId::FIRST, &step, KvCallback::new(drop));
+                    self.context.send_step(RegionId::FIRST, &step);
                 }
                 _ => {}
             }
         }
 
         for (to, orders) in orders {
-            self.ask(&Question { orders, ..Question::new(to) }, KvCallback::new(drop));
+            self.ask(&Question { orders, ..Question::new(to) });
         }
         awaited
     }
@@ -396,13 +389,6 @@ impl Watch {
             self.regions.insert(*id, (reports, same.map_or(now, |(_, since)| *since)));
         }
         self.starts = starts;
-    }
-}
-
-impl Round {
-    fn block(self, veto: &Veto) {
-        let progress = Progress::Blocked(veto.to_string());
-        self.callback.answer(Ok(Appraisal::of(Vec::new(), progress)));
     }
 }
 

@@ -13,156 +13,145 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
 use super::cut::{self, Share};
-use super::jobs::Job;
+use super::jobs::{Job, Setback};
 use super::relay::if_short;
 use super::transaction::mismatch;
-use crate::command::answer::Error;
+use crate::command::answer::{Answer, Error};
 use crate::command::remedy::Remedy;
 use crate::command::results::Marked;
 use crate::command::{Op, OpResult, Request, Response};
-use crate::machine::callback::KvCallback;
 use crate::machine::query::Query;
-use crate::service::context::courier::gather;
 use crate::service::leader::parts::encode_read;
+use crate::service::task::{self, Reply};
 
 /// If no two consecutive rounds of reads agree within this many, the request takes locks.
 const READ_ROUNDS_MAX: u32 = 3;
 
 impl Router {
-    /// Reads keys, each of which is in the region at its position.
-    pub(super) fn read_keys(self: &Arc<Self>, job: Job, regions: Vec<RegionId>) {
-        let mut distinct = regions.clone();
+    /// Takes the region of each operation, unless there is a range.
+    pub(super) async fn read(
+        self: &Arc<Self>,
+        job: &mut Job,
+        regions: Option<Vec<RegionId>>,
+    ) -> Result<Response, Setback> {
+        if let Some(regions) = regions
+            && let Some(results) = self.read_keys(&job.request, &regions).await?
+        {
+            return Ok(Response { results });
+        }
+
+        match Box::pin(self.read_shares(job)).await {
+            Ok(Some(response)) => return Ok(response),
+            Ok(None) => {}
+            Err(Error::Locked) if self.context.now() < job.deadline => {}
+            Err(why) => {
+                job.must_lock = self.is_outrun(job, &why);
+                return Err(why.into());
+            }
+        }
+        job.must_lock = true;
+        Err(Setback::Changed)
+    }
+
+    /// Reads keys from the local replicas, or returns `None` if it takes more than that.
+    async fn read_keys(
+        &self,
+        request: &Request,
+        regions: &[RegionId],
+    ) -> Answer<Option<Vec<OpResult>>> {
+        let (context, ops) = (&self.context, &request.ops);
+        let mut distinct = regions.to_vec();
         distinct.sort_unstable();
         distinct.dedup();
         // A request without keys has no shares, but must still wait for the first region.
-        let is_local =
-            || job.request.ops.is_empty() || self.context.are_current(&distinct, &job.request);
-        if job.request.is_long(|| 0) || !is_local() {
-            return self.read_shares(job);
+        if request.is_long(|| 0) || !(ops.is_empty() || context.are_current(&distinct, request)) {
+            return Ok(None);
         }
 
         let before = match distinct[..] {
             [_] => None,
-            _ if let Some(first) = self.context.look(&job.request.ops, &regions) => Some(first),
-            _ => return self.read_shares(job),
+            _ if let Some(first) = context.look(ops, regions) => Some(first),
+            _ => return Ok(None),
         };
-
-        let router = Arc::clone(self);
-        let callbacks = gather(distinct.len(), move |answers| {
-            if let Some(why) = answers.into_iter().find_map(Result::err) {
-                return router.on_error(job, why);
-            }
-            let (context, ops) = (&router.context, &job.request.ops);
-            let look = match before {
-                Some(look) => context.is_unchanged(&look, ops, &regions).then_some(look),
-                None => context.look(ops, &regions),
-            };
-            match look {
-                Some(look) => job.callback.answer(Ok(Response { results: look.found.results })),
-                None => router.read_shares(job),
-            }
-        });
-        for (region, callback) in distinct.into_iter().zip(callbacks) {
-            self.context.host.read(region, Query::barrier(callback));
+        let confirm = |region| Reply::to(|done| context.host.read(region, Query::barrier(done)));
+        for answer in task::all(distinct.into_iter().map(confirm)).await {
+            answer?;
         }
+
+        let look = match before {
+            Some(look) => context.is_unchanged(&look, ops, regions).then_some(look),
+            None => context.look(ops, regions),
+        };
+        Ok(look.map(|it| it.found.results))
     }
 
-    /// Reads each share where its region is. This also copes with locks, expired keys and ranges.
-    pub(super) fn read_shares(self: &Arc<Self>, job: Job) {
-        let shares = self.shares(&job);
-        self.read_round(job, shares, None, 1);
+    /// Reads each share where its region is, which also copes with locks, expired keys and ranges. If
+    /// nothing has changed between two rounds, there was a moment at which all regions had these
+    /// results. Returns `None` if no rounds agree.
+    async fn read_shares(&self, job: &Job) -> Answer<Option<Response>> {
+        let (shares, mut before) = (self.shares(job), None::<Vec<Marked>>);
+        for _ in 0..READ_ROUNDS_MAX {
+            let read =
+                |it: &Share| self.read_part((it.region, it.version), it.ops.clone(), job.deadline);
+            let answers = task::all(shares.iter().map(read)).await;
+
+            let unwrap = |(share, response): (&Share, Response)| {
+                Marked::of(response)
+                    .filter(|it| it.results.len() == share.ops.len())
+                    .ok_or_else(mismatch)
+            };
+            let responses = answers.into_iter().collect::<Answer<Vec<_>>>()?;
+            let now = shares.iter().zip(responses).map(unwrap).collect::<Answer<Vec<_>>>()?;
+
+            let is_unchanged = |before: Vec<Marked>| {
+                let mut looks = shares.iter().zip(&before).zip(&now);
+                looks.all(|((share, before), now)| agree(&share.ops, before, now))
+            };
+            if shares.len() == 1 || before.is_some_and(is_unchanged) {
+                let results = now.iter().map(|it| &it.results[..]);
+                return Ok(Some(cut::respond(&job.request.ops, shares.iter().zip(results))));
+            }
+            before = Some(now);
+        }
+        Ok(None)
     }
 
     /// Reads from a region, on this store if its replica is up to date.
     pub(super) fn read_part(
         &self,
-        (region, version): (RegionId, u64),
+        part: (RegionId, u64),
         ops: Vec<Op>,
         deadline: Duration,
-        callback: KvCallback,
-    ) {
-        let request = Request::new(ops);
-        let status = self.context.host.status(region);
-        if status.as_ref().is_some_and(|status| self.context.is_current(status, &request)) {
-            return self.leader.read_here((region, version), request, false, callback);
-        }
-
-        let body = match encode_read(version, &request) {
-            Ok(body) => body,
-            Err(why) => return callback.answer(Err(why)),
-        };
-        let is_only_late = |it: RegionStatus| {
-            self.context.is_late_for(&it, &request) && self.context.is_usable(&it)
-        };
-        if !status.is_some_and(is_only_late) {
-            return self.context.ask(region, body, deadline, callback);
-        }
-
-        let leader = Arc::clone(&self.leader);
-        let callback = KvCallback::new(move |answer| match answer {
-            Err(Error::Refused(Refusal::Busy)) => {
-                leader.read_here((region, version), request, false, callback);
+    ) -> Reply {
+        let (leader, context) = (Arc::clone(&self.leader), Arc::clone(&self.context));
+        task::start(async move {
+            let ((region, version), request) = (part, Request::new(ops));
+            let status = context.host.status(region);
+            if !status.as_ref().is_some_and(|status| context.is_current(status, &request)) {
+                let body = encode_read(version, &request)?;
+                if !status
+                    .is_some_and(|it| context.is_late_for(&it, &request) && context.is_usable(&it))
+                {
+                    return context.ask(region, body, deadline).await;
+                }
+                // This store only applies late, so it reads large values itself.
+                match context.ask(region, if_short(&body), deadline).await {
+                    Err(Error::Refused(Refusal::Busy)) => {}
+                    answer => return answer,
+                }
             }
-            answer => callback.answer(answer),
-        });
-        self.context.ask(region, if_short(&body), deadline, callback);
+            Reply::to(|done| leader.read_here(part, request, false, done)).await
+        })
     }
 
-    /// Reads all shares. If nothing has changed since the round `before`, there was a moment between
-    /// the two at which all regions had these results.
-    fn read_round(
-        self: &Arc<Self>,
-        job: Job,
-        shares: Vec<Share>,
-        before: Option<Vec<Marked>>,
-        round: u32,
-    ) {
-        let (router, parts, deadline) = (Arc::clone(self), shares.clone(), job.deadline);
-        let callbacks = gather(parts.len(), move |answers| {
-            let unwrap = |(share, response): (&Share, Response)| {
-                Marked::of(response).filter(|it| it.results.len() == share.ops.len())
-            };
-            let answers = answers.into_iter().collect::<Result<Vec<_>, _>>();
-            let responses: Vec<Marked> =
-                match answers.map(|all| shares.iter().zip(all).map(unwrap).collect()) {
-                    Ok(Some(responses)) => responses,
-                    Ok(None) => return job.callback.answer(Err(mismatch())),
-                    Err(Error::Locked) if router.context.now() < job.deadline => {
-                        return router.attempt(Job { must_lock: true, ..job });
-                    }
-                    Err(why) => return router.on_error(router.outrun(job, &why), why),
-                };
-
-            let is_unchanged = |before: Vec<Marked>| {
-                let mut looks = shares.iter().zip(&before).zip(&responses);
-                looks.all(|((share, before), now)| agree(&share.ops, before, now))
-            };
-            if shares.len() == 1 || before.is_some_and(is_unchanged) {
-                let results = responses.iter().map(|it| &it.results[..]);
-                let response = cut::respond(&job.request.ops, shares.iter().zip(results));
-                job.callback.answer(Ok(response));
-            } else if round < READ_ROUNDS_MAX {
-                router.read_round(job, shares, Some(responses), round + 1);
-            } else {
-                router.attempt(Job { must_lock: true, ..job });
-            }
-        });
-
-        for (Share { region, version, ops, .. }, callback) in parts.into_iter().zip(callbacks) {
-            self.read_part((region, version), ops, deadline, callback);
-        }
-    }
-
-    /// Lets a read take locks once splits have kept it from finishing for a while.
-    fn outrun(&self, job: Job, why: &Error) -> Job {
+    /// Returns whether splits have kept a read from finishing for a while, so that it should take locks.
+    fn is_outrun(&self, job: &Job, why: &Error) -> bool {
         let age = (self.context.now() + self.context.timing.timeout).saturating_sub(job.deadline);
-        let must_lock = Remedy::of(why) == Remedy::Reroute && age > self.context.timing.lock;
-        Job { must_lock, ..job }
+        Remedy::of(why) == Remedy::Reroute && age > self.context.timing.lock
     }
 }
 

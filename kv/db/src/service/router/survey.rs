@@ -3,7 +3,7 @@
 //! The operations run in order. Each region is read linearizably, so a range includes all writes
 //! that were acknowledged before, but the regions are read at different moments.
 
-use std::collections::VecDeque;
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,32 +11,17 @@ use bytes::Bytes;
 use super::Router;
 use super::cut::{self, KeyRange};
 use super::jobs::Job;
-use crate::command::answer::Answer;
 use crate::command::{Op, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::directory::Directory;
-use crate::machine::callback::KvCallback;
 use crate::machine::execute::rules::{Space, response_bytes};
-use crate::service::context::courier::gather;
+use crate::service::task::{self, Failure, Reply};
 
 /// The most regions that are asked at once for their keys. Each may return a full response.
 const SCANS_MAX: usize = 16;
 const COUNTS_MAX: usize = 1024;
 
-struct Survey {
-    ops: VecDeque<Op>,
-    results: Vec<OpResult>,
-    space: Space,
-    callback: KvCallback,
-}
-
-impl Survey {
-    fn new(ops: Vec<Op>, callback: KvCallback) -> Survey {
-        Survey { ops: ops.into(), results: Vec::new(), space: Space::new(), callback }
-    }
-}
-
 /// A range that is being read.
-struct Walk {
+pub(super) struct Walk {
     op: Op,
     /// What is left of its range.
     rest: Option<KeyRange>,
@@ -94,71 +79,64 @@ impl Walk {
 }
 
 impl Router {
-    pub(super) fn survey(self: &Arc<Self>, ops: Vec<Op>, callback: KvCallback) {
-        self.survey_next(Survey::new(ops, callback));
-    }
-
-    /// Starts a walk of its own for a piece whose region has split since, and returns any other job.
-    /// Reading the new regions at one moment would have to start over with each further split.
-    pub(super) fn divide(self: &Arc<Self>, job: Job) -> Option<Job> {
-        let (Some(piece), [op]) = (&job.within, &job.request.ops[..]) else { return Some(job) };
-        let walk = || Walk::new(op.clone(), piece.clone());
-        if self.context.with_latest(|directory| walk().next_piece(directory)) == job.within {
-            return Some(job);
-        }
-
-        self.walk(Survey::new(Vec::new(), job.callback), walk());
-        None
-    }
-
-    fn survey_next(self: &Arc<Self>, mut survey: Survey) {
-        if let Some(op) = survey.ops.pop_front_if(|op| op.is_range()) {
-            let range = cut::range_of(&op);
-            return self.walk(survey, Walk::new(op, range));
-        }
-
-        let ops: Vec<Op> =
-            std::iter::from_fn(|| survey.ops.pop_front_if(|op| !op.is_range())).collect();
-        if ops.is_empty() {
-            return survey.callback.answer(Ok(Response { results: survey.results }));
-        }
-        let (router, request) = (Arc::clone(self), Request::new(ops.clone()));
-        let callback = KvCallback::new(move |answer: Answer| match answer {
-            Ok(Response { results }) => {
-                let fitted =
-                    ops.iter().zip(results).map(|(op, result)| survey.space.fit(op, result));
-                survey.results.extend(fitted);
-                router.survey_next(survey);
-            }
-            Err(why) => router.fail(survey.callback, why, &ops, None),
-        });
-        self.attempt(self.job(request, callback));
-    }
-
-    fn walk(self: &Arc<Self>, mut survey: Survey, mut walk: Walk) {
-        let pieces: Vec<KeyRange> = self.context.with_latest(|directory| {
-            (0..walk.width).map_while(|_| walk.next_piece(directory)).collect()
-        });
-        walk.width = walk.width.max(SCANS_MAX.min(2 * walk.width));
-
-        let (router, op, asked) = (Arc::clone(self), walk.op.clone(), pieces.clone());
-        let callbacks = gather(pieces.len(), move |answers| {
-            for (piece, answer) in asked.iter().zip(answers) {
-                match answer {
-                    Ok(response) => response.results.into_iter().for_each(|it| walk.add(piece, it)),
-                    Err(why) => return router.fail(survey.callback, why, &[walk.op], Some(piece)),
+    pub(super) async fn survey(self: &Arc<Self>, ops: &[Op]) -> Result<Response, Failure> {
+        let (mut results, mut space) = (Vec::new(), Space::new());
+        for ops in ops.chunk_by(|one, next| !one.is_range() && !next.is_range()) {
+            let found = match ops {
+                [op] if op.is_range() => {
+                    vec![self.walk(Walk::new(op.clone(), cut::range_of(op))).await?]
                 }
-            }
-
-            let Some(result) = walk.take_result() else { return router.walk(survey, walk) };
-            survey.results.push(survey.space.fit(&walk.op, result));
-            router.survey_next(survey);
-        });
-
-        for (piece, callback) in pieces.into_iter().zip(callbacks) {
-            let mut job: Job = self.job(cut::with_range(&op, piece.clone()).into(), callback);
-            job.within = Some(piece);
-            self.attempt(job);
+                _ => {
+                    let answer = self.read_piece(Request::new(ops.to_vec()), None).await;
+                    answer.map_err(|why| self.explain(why, ops, None))?.results
+                }
+            };
+            results.extend(ops.iter().zip(found).map(|(op, result)| space.fit(op, result)));
         }
+        Ok(Response { results })
+    }
+
+    /// Returns a walk of its own for a piece whose region has split since. Reading the new regions at
+    /// one moment would have to start over with each further split.
+    pub(super) fn divide(&self, job: &Job) -> Option<Walk> {
+        let (Some(piece), [op]) = (&job.within, &job.request.ops[..]) else { return None };
+        let walk = || Walk::new(op.clone(), piece.clone());
+        (self.context.with_latest(|directory| walk().next_piece(directory)) != job.within)
+            .then(walk)
+    }
+
+    pub(super) async fn walk_alone(self: &Arc<Self>, walk: Walk) -> Result<Response, Failure> {
+        let op = walk.op.clone();
+        Ok(Response { results: vec![Space::new().fit(&op, self.walk(walk).await?)] })
+    }
+
+    async fn walk(self: &Arc<Self>, mut walk: Walk) -> Result<OpResult, Failure> {
+        loop {
+            let pieces: Vec<KeyRange> = self.context.with_latest(|directory| {
+                (0..walk.width).map_while(|_| walk.next_piece(directory)).collect()
+            });
+            walk.width = walk.width.max(SCANS_MAX.min(2 * walk.width));
+
+            let read = |piece: &KeyRange| {
+                self.read_piece(
+                    cut::with_range(&walk.op, piece.clone()).into(),
+                    Some(piece.clone()),
+                )
+            };
+            let answers = task::all(pieces.iter().map(read)).await;
+            for (piece, answer) in pieces.iter().zip(answers) {
+                let response = answer
+                    .map_err(|why| self.explain(why, slice::from_ref(&walk.op), Some(piece)))?;
+                response.results.into_iter().for_each(|it| walk.add(piece, it));
+            }
+            if let Some(result) = walk.take_result() {
+                return Ok(result);
+            }
+        }
+    }
+
+    fn read_piece(self: &Arc<Self>, request: Request, within: Option<KeyRange>) -> Reply {
+        let (router, job) = (Arc::clone(self), Job { within, ..self.job(request) });
+        task::start(async move { router.persist(job).await.map_err(|Failure(why, _)| why) })
     }
 }

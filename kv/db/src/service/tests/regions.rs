@@ -46,7 +46,8 @@ fn a_step_follows_a_region_that_has_left_its_last_known_leader() {
 
     let release = || {
         let (callback, answer) = KvCallback::pair();
-        context.send_step(region, &Step::Finish { lock: 1, verdict: None }, callback);
+        let reply = context.send_step(region, &Step::Finish { lock: 1, verdict: None });
+        task::answer(callback, async { Ok(reply.await?) });
         answer
     };
     let answer = release();

@@ -31,18 +31,19 @@ use raftstore::{Refusal, RegionId};
 
 pub(super) use self::batcher::BatchId;
 use self::batcher::Batcher;
+use self::serving::{Lot, Waiting};
 pub(super) use self::sharing::Sharing;
 use self::speeds::Speeds;
-use self::window::Window;
+use self::window::{Slot, Window};
 use super::Router;
-use super::jobs::Job;
-use crate::command::answer::Error;
+use crate::command::answer::{Answer, Error};
 use crate::service::context::Context;
+use crate::service::task::{self, Done, Reply};
 
 pub(super) struct Batching {
-    /// For light requests and for heavy ones, each with its regions.
-    windows: [Window<(Job, Vec<RegionId>)>; 2],
-    batcher: Batcher<Job>,
+    /// For light requests and for heavy ones. Each is told its slot, and how long it has waited.
+    windows: [Window<Done<(Slot, Duration)>>; 2],
+    batcher: Batcher<Waiting>,
     speeds: Speeds,
     /// A thread is in [`Router::take_turns`], and will look again before it leaves.
     is_attended: bool,
@@ -69,8 +70,8 @@ impl Router {
     pub(crate) fn tick_batches(self: &Arc<Self>) -> bool {
         let now = self.context.waiting_time();
         let expired = self.batching.lock().batcher.expire(now);
-        for (job, is_suspect) in expired {
-            self.on_error(job, if is_suspect { Error::Locked } else { Refusal::Busy.into() });
+        for (Waiting { lot, .. }, is_suspect) in expired {
+            lot.send(Lot::Expired(if is_suspect { Error::Locked } else { Refusal::Busy.into() }));
         }
 
         self.take_turns(|_| {});
@@ -83,9 +84,17 @@ impl Router {
         regions.for_each(|region| batching.batcher.suspect(region, now));
     }
 
-    pub(super) fn time_lock(&self, region: RegionId, began: Duration) {
+    /// Notes how long a lock takes that was sent at `began`.
+    pub(super) async fn time_lock(
+        self: Arc<Self>,
+        region: RegionId,
+        began: Duration,
+        lock: Reply,
+    ) -> Answer {
+        let response = lock.await?;
         let now = self.context.now();
         self.batching.lock().speeds.note(region, now.saturating_sub(began), now);
+        Ok(response)
     }
 
     /// Lets the next round begin without a batch that waits for another's lock, or keeps trying.
@@ -113,8 +122,7 @@ impl Router {
 
         loop {
             let now = self.context.now();
-            let mut windows = batching.windows.iter_mut().enumerate();
-            let sent = windows.find_map(|(at, window)| Some((at, window.next(now)?)));
+            let sent = batching.windows.iter_mut().find_map(|window| window.next(now));
             let batches =
                 if sent.is_none() { batching.batcher.next_round(now) } else { Vec::new() };
             if sent.is_none() && batches.is_empty() {
@@ -122,11 +130,10 @@ impl Router {
             }
 
             drop(batching);
-            if let Some((at, (slot, (job, regions), waited))) = sent {
-                let job = Job { deadline: job.deadline + waited, ..job };
-                self.send_to_batcher(Some((at, slot)), job, &regions);
+            if let Some((slot, turn, waited)) = sent {
+                turn.send((slot, waited));
             }
-            batches.into_iter().for_each(|batch| self.run_batch(batch));
+            batches.into_iter().for_each(|batch| task::spawn(Arc::clone(self).run_batch(batch)));
             batching = self.batching.lock();
         }
 

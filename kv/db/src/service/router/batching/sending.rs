@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use raftstore::{Refusal, RegionId, StoreId};
 
-use super::window::Slot;
 use crate::command::Op;
 use crate::command::answer::Answer;
 use crate::command::body::Body;
-use crate::machine::callback::KvCallback;
 use crate::service::router::Router;
 use crate::service::router::jobs::{Job, Stage};
+use crate::service::task::Reply;
 
 /// A visit to a region costs about as much as this many keys, and a key as this many bytes.
 const REGION_KEYS: usize = 3;
@@ -21,28 +20,32 @@ const KEY_BYTES: usize = 2048;
 const LIGHT_KEYS: usize = 128;
 
 impl Router {
-    pub(in crate::service::router) fn queue_for_batcher(
+    pub(in crate::service::router) async fn ask_batcher(
         self: &Arc<Self>,
-        job: Job,
+        job: &mut Job,
         mut regions: Vec<RegionId>,
-    ) {
+    ) -> Answer {
         regions.sort_unstable();
         regions.dedup();
         // Its locks would keep the keys of healthy regions waiting too.
         if self.context.is_any_down(regions.iter().copied()) {
-            return self.on_error(job, Refusal::Timeout.into());
+            return Err(Refusal::Timeout.into());
         }
         // The timeout of the store that has relayed it is running already.
         if job.stage == Stage::Deputy {
-            return self.send_to_batcher(None, job, &regions);
+            return self.send_to_batcher(job, &regions).await;
         }
 
         let bytes: usize = job.request.ops.iter().map(Op::bytes).sum();
         let weight = job.request.ops.len() + REGION_KEYS * regions.len() + bytes / KEY_BYTES;
         let (at, now) = (usize::from(weight > LIGHT_KEYS), self.context.now());
-        // What is due already goes first, so this request is the last that its own turn starts.
-        self.take_turns(|_| {});
-        self.take_turns(|it| it.windows[at].add((job, regions), weight, now));
+        let turn = Reply::of(|turn| self.take_turns(|it| it.windows[at].add(turn, weight, now)));
+        let (slot, waited) = turn.await;
+        job.deadline += waited;
+
+        let answer = self.send_to_batcher(job, &regions).await;
+        self.take_turns(|it| it.windows[at].free(slot));
+        answer
     }
 
     pub(crate) fn queueing_delay(&self) -> Duration {
@@ -50,29 +53,13 @@ impl Router {
         light.delay(now).max(heavy.delay(now))
     }
 
-    pub(super) fn send_to_batcher(
-        self: &Arc<Self>,
-        slot: Option<(usize, Slot)>,
-        job: Job,
-        regions: &[RegionId],
-    ) {
-        let (router, request) = (Arc::clone(self), job.request.encode());
+    async fn send_to_batcher(&self, job: &mut Job, regions: &[RegionId]) -> Answer {
         let other = self.batcher_for(regions).filter(|_| !job.is_handed_back);
-        let (batcher, deadline) = (other.unwrap_or(self.context.store()), job.deadline);
+        let to = (other.unwrap_or(self.context.store()), regions[0]);
 
-        let callback = KvCallback::new(move |answer: Answer| {
-            if let Some((at, slot)) = slot {
-                router.take_turns(|it| it.windows[at].free(slot));
-            }
-            match answer {
-                Ok(response) => job.callback.answer(Ok(response)),
-                Err(why) => router.on_error(Job { is_handed_back: true, ..job }, why),
-            }
-        });
-        match request {
-            Ok(it) => self.delegate(Body::ForBatch, (batcher, regions[0]), &it, deadline, callback),
-            Err(why) => callback.answer(Err(why.into())),
-        }
+        let answer = self.delegate(Body::ForBatch, to, &job.request.encode()?, job.deadline).await;
+        job.is_handed_back |= answer.is_err();
+        answer
     }
 
     /// Returns the leader of the first region, or else that of one of these. A request must not

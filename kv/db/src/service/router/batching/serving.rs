@@ -1,12 +1,14 @@
 //! The batcher's side of a batch: it joins the requests, runs their transaction, and answers each.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raftstore::{Refusal, RegionId};
 
 use super::batcher::{Batch, BatchId, Member};
-use super::sharing::{Sharing, divide};
+use super::sharing::{Party, Sharing, divide};
+use crate::command::answer::{Answer, Error};
 use crate::command::body::Body;
 use crate::command::{Op, Request, Response};
 use crate::engine::rows::ledger;
@@ -15,8 +17,25 @@ use crate::service::context::courier::invalid;
 use crate::service::router::Router;
 use crate::service::router::cut::Map;
 use crate::service::router::driver::{Outcome, Run};
-use crate::service::router::jobs::{Job, Stage};
+use crate::service::router::jobs::{Job, Setback, Stage};
 use crate::service::router::transaction::{Purpose, Transaction};
+use crate::service::task::{self, Done, Reply};
+
+/// A request in the batcher, and the task that waits for its batch.
+pub(super) struct Waiting {
+    request: Request,
+    deadline: Duration,
+    pub(super) lot: Done<Lot>,
+}
+
+/// What has become of a request in the batcher. With all but an answer, it has had no effect.
+pub(super) enum Lot {
+    Answered(Answer),
+    /// Some request has made its batch fail, so it tries again in smaller company.
+    Divided(Party),
+    Aborted(Error),
+    Expired(Error),
+}
 
 impl Router {
     /// Executes a request that has been sent to this store as its batcher.
@@ -29,16 +48,18 @@ impl Router {
         };
 
         let stage = Stage::Batcher(Sharing::default());
-        self.attempt(Job { deadline, must_lock: true, stage, ..self.job(request, callback) });
+        let (router, job) =
+            (Arc::clone(self), Job { deadline, must_lock: true, stage, ..self.job(request) });
+        task::answer(callback, async move { router.persist(job).await });
     }
 
-    /// Queues a request for keys, each of which is in the region at its position.
-    pub(in crate::service::router) fn add_to_batch(
+    /// Waits for the batch of a request for keys, each of which is in the region at its position.
+    pub(in crate::service::router) async fn join_batch(
         self: &Arc<Self>,
-        job: Job,
+        job: &mut Job,
         regions: &[RegionId],
-        sharing: Sharing,
-    ) {
+        mut sharing: Sharing,
+    ) -> Result<Response, Setback> {
         let mut distinct = regions.to_vec();
         distinct.sort_unstable();
         distinct.dedup();
@@ -46,7 +67,7 @@ impl Router {
             || self.context.is_any_out_of_reach(distinct.iter().copied())
         {
             // The client's store may have a better view.
-            return job.callback.answer(Err(Refusal::Timeout.into()));
+            return Err(Setback::Final(Refusal::Timeout.into()));
         }
 
         let Request { ops, session, .. } = &job.request;
@@ -56,23 +77,44 @@ impl Router {
             };
             ops.iter().zip(regions).map(key).collect()
         });
-        let Some(keys) = keys else { return self.on_error(job, Refusal::Lagging.into()) };
+        let Some(keys) = keys else { return Err(Refusal::Lagging.into()) };
 
         // A lock only has room for one session.
         let (is_alone, bytes) = (session.is_some(), ops.iter().map(Op::bytes).sum());
-        self.take_turns(|it| {
-            let (lane, deadline) = (it.speeds.lane(&distinct), job.deadline);
-            it.batcher.add(Member { keys, bytes, deadline, is_alone, sharing, lane, request: job });
+        let lot = Reply::of(|lot| {
+            let request = Waiting { request: job.request.clone(), deadline: job.deadline, lot };
+            self.take_turns(|it| {
+                let (lane, deadline) = (it.speeds.lane(&distinct), job.deadline);
+                it.batcher.add(Member { keys, bytes, deadline, is_alone, sharing, lane, request });
+            });
         });
+
+        let setback = match lot.await {
+            Lot::Answered(answer) => return answer.map_err(|why| Setback::Final(why.into())),
+            Lot::Divided(party) => {
+                sharing.party = party;
+                Setback::Changed
+            }
+            Lot::Aborted(why) => {
+                sharing.failures = sharing.failures.saturating_add(1);
+                why.into()
+            }
+            Lot::Expired(why) => why.into(),
+        };
+        job.stage = Stage::Batcher(sharing);
+        Err(setback)
     }
 
-    pub(super) fn run_batch(
-        self: &Arc<Self>,
-        Batch { id, requests: jobs, has_same_keys, .. }: Batch<Job>,
-    ) {
-        let request = join(&jobs);
+    pub(super) async fn run_batch(self: Arc<Self>, batch: Batch<Waiting>) {
+        let Batch { id, requests: members, has_same_keys, .. } = batch;
+        let (deadline, is_shared) = (members[members.len() - 1].deadline, members.len() > 1);
+        let (requests, lots): (Vec<_>, Vec<_>) =
+            members.into_iter().map(|it| (it.request, it.lot)).unzip();
+        let sizes: Vec<usize> = requests.iter().map(|request| request.ops.len()).collect();
+
+        let request = join(requests);
         let (home, shares) = self.context.with_latest(|directory| {
-            let smallest = jobs[0].request.ops.iter().filter_map(Op::key).min();
+            let smallest = request.ops[..sizes[0]].iter().filter_map(Op::key).min();
             let home = Map(directory).region_of(smallest.expect("a member has keys"));
             (home.id, Map(directory).cut(&request.ops, None))
         });
@@ -80,68 +122,50 @@ impl Router {
         let transaction = Transaction::new(request, Purpose::Request, shares);
         let transaction = transaction.following_splits().at_once(home, generation);
 
-        let (deadline, is_shared) = (jobs[jobs.len() - 1].deadline, jobs.len() > 1);
-        let transaction = if is_shared { transaction.shared() } else { transaction };
-        let mut run = Run::new(transaction, deadline, move |router, outcome| {
-            router.take_turns(|it| it.batcher.on_answered(id));
-            router.answer_batch(id, jobs, outcome);
-        });
+        let mut run =
+            Run::new(if is_shared { transaction.shared() } else { transaction }, deadline);
         run.batch = Some((id, is_shared && !has_same_keys));
-        self.advance(run, Vec::new());
-    }
+        let outcome = self.drive(run).await;
 
-    fn answer_batch(self: &Arc<Self>, id: BatchId, jobs: Vec<Job>, outcome: Outcome) {
-        let is_shared = jobs.len() > 1;
-        let is_one_to_blame = match &outcome {
-            Ok(Ok(response)) => response.results.iter().any(|it| it.exceeded().is_some()),
-            Ok(Err(_)) => false,
-            Err(why) => why.is_final(),
-        };
-
-        match outcome {
-            _ if is_shared && is_one_to_blame => {
-                let sizes: Vec<usize> = jobs.iter().map(|job| job.request.ops.len()).collect();
-                for (job, party) in jobs.into_iter().zip(divide(id, &sizes)) {
-                    self.attempt(with_sharing(job, |it| it.party = party));
-                }
-            }
-            Ok(Ok(Response { results })) => {
-                let mut results = results.into_iter();
-                for job in jobs {
-                    // A session returns what it has kept, whatever the operations are now.
-                    let count = if is_shared { job.request.ops.len() } else { usize::MAX };
-                    job.callback
-                        .answer(Ok(Response { results: results.by_ref().take(count).collect() }));
-                }
-            }
-            Ok(Err(why)) => jobs.into_iter().for_each(|job| job.callback.answer(Err(why.clone()))),
-            Err(why) => {
-                for job in jobs {
-                    let job = with_sharing(job, |it| it.failures = it.failures.saturating_add(1));
-                    self.on_error(job, why.clone());
-                }
-            }
-        }
+        self.take_turns(|it| it.batcher.on_answered(id));
+        lots.into_iter().zip(share_out(id, outcome, &sizes)).for_each(|(to, lot)| to.send(lot));
     }
 }
 
-fn with_sharing(mut job: Job, change: impl FnOnce(&mut Sharing)) -> Job {
-    if let Stage::Batcher(sharing) = &mut job.stage {
-        change(sharing);
+/// Returns the lot of each request of a batch, which has this many operations.
+fn share_out(id: BatchId, outcome: Outcome, sizes: &[usize]) -> Vec<Lot> {
+    let is_shared = sizes.len() > 1;
+    let is_one_to_blame = match &outcome {
+        Ok(Ok(response)) => response.results.iter().any(|it| it.exceeded().is_some()),
+        Ok(Err(_)) => false,
+        Err(why) => why.is_final(),
+    };
+
+    match outcome {
+        _ if is_shared && is_one_to_blame => {
+            divide(id, sizes).into_iter().map(Lot::Divided).collect()
+        }
+        Ok(Ok(Response { results })) if is_shared => {
+            let mut results = results.into_iter();
+            let own = |size: &usize| Response { results: results.by_ref().take(*size).collect() };
+            sizes.iter().map(own).map(Ok).map(Lot::Answered).collect()
+        }
+        // A session returns what it has kept, whatever the operations are now.
+        Ok(Ok(response)) => vec![Lot::Answered(Ok(response))],
+        Ok(Err(why)) => sizes.iter().map(|_| Lot::Answered(Err(why.clone()))).collect(),
+        Err(why) => sizes.iter().map(|_| Lot::Aborted(why.clone())).collect(),
     }
-    job
 }
 
 /// Returns one request that does what these do in turn. It has no effect if its response is full.
-fn join(jobs: &[Job]) -> Request {
-    if let [only] = jobs {
-        return only.request.clone();
+fn join(mut requests: Vec<Request>) -> Request {
+    if requests.len() == 1 {
+        return requests.remove(0);
     }
 
-    let mut ops = Vec::with_capacity(jobs.iter().map(|job| job.request.ops.len()).sum());
-    for Job { request, .. } in jobs {
-        for (op, later) in request.ops.iter().zip((0..request.ops.len() as u32).rev()) {
-            let mut op = op.clone();
+    let mut ops = Vec::with_capacity(requests.iter().map(|request| request.ops.len()).sum());
+    for request in requests {
+        for (later, mut op) in (0..request.ops.len() as u32).rev().zip(request.ops) {
             // A check must not cancel the operations of the next request.
             op.set_dependent(later.min(op.dependent().unwrap_or(0)));
             ops.push(op);

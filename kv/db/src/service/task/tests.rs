@@ -1,0 +1,88 @@
+use std::future::poll_fn;
+use std::thread;
+
+use crossbeam::channel::{Receiver, bounded, unbounded};
+
+use super::*;
+
+fn pair<T>() -> (Done<T>, Reply<T>) {
+    let mut kept = None;
+    let reply = Reply::of(|done| kept = Some(done));
+    (kept.unwrap(), reply)
+}
+
+fn answers(
+    procedure: impl Future<Output = Result<usize, Failure>> + Send + 'static,
+) -> Receiver<Answer<usize>> {
+    let (sender, receiver) = unbounded();
+    answer(KvCallback::new(move |answer| sender.send(answer).unwrap()), procedure);
+    receiver
+}
+
+/// The task lets the other threads complete its replies in the middle of a poll, after it has looked
+/// at them. Only their wakes can make it look again.
+#[test]
+fn no_wake_from_another_thread_is_lost() {
+    const THREADS: usize = 4;
+    let (orders, work) = bounded::<Done<usize>>(0);
+    let (report, reports) = unbounded();
+    let serve = || work.iter().for_each(|done| report.send(done.send(1)).unwrap());
+
+    thread::scope(|scope| {
+        (0..THREADS).for_each(|_| drop(scope.spawn(serve)));
+        let answer = answers(async move {
+            let mut sum = 0;
+            for _ in 0..100 {
+                let (mut pending, mut replies): (Vec<_>, Vec<_>) =
+                    (0..THREADS).map(|_| pair()).unzip();
+                let round = poll_fn(|context| {
+                    replies.retain_mut(|reply| {
+                        Pin::new(reply).poll(context).map(|one| sum += one).is_pending()
+                    });
+                    let sent = pending.drain(..).map(|done| orders.send(done).unwrap()).count();
+                    reports.iter().take(sent).for_each(drop);
+                    if replies.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+                });
+                round.await;
+            }
+            Ok(sum)
+        });
+        assert_eq!(Vec::from_iter(answer), [Ok(100 * THREADS)]);
+    });
+}
+
+#[test]
+fn threads_that_race_to_wake_a_task_finish_it_once() {
+    let rounds = (0..1000).map(|_| {
+        let [(left, one), (right, other)] = [pair(), pair()];
+        let sum = async { Ok(all([one, other].into_iter()).await.into_iter().sum()) };
+        ((left, right), answers(sum))
+    });
+    let ((left, right), answers): ((Vec<_>, Vec<_>), Vec<_>) = rounds.unzip();
+
+    thread::scope(|scope| {
+        for side in [left, right] {
+            scope.spawn(|| side.into_iter().for_each(|done| done.send(1)));
+        }
+    });
+    answers.into_iter().for_each(|it| assert_eq!(Vec::from_iter(it), [Ok(2)]));
+}
+
+#[test]
+fn a_task_that_is_dropped_answers_its_client_once() {
+    let (done, reply) = pair();
+    let answer = answers(async { Ok(reply.await) });
+    assert!(answer.is_empty());
+
+    drop(done);
+    assert_eq!(Vec::from_iter(answer), [Err(Unknown::ShuttingDown.into())]);
+}
+
+#[test]
+fn a_task_that_panics_answers_its_client_once() {
+    let (done, reply) = pair::<Option<usize>>();
+    let answer = answers(async { Ok(reply.await.unwrap()) });
+
+    assert!(thread::spawn(|| done.send(None)).join().is_err());
+    assert_eq!(Vec::from_iter(answer), [Err(Unknown::LeaderLost.into())]);
+}

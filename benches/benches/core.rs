@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use benches::cells::{noise, warn_if_busy};
 use benches::cluster::{CoreCluster, Propose, fast_config};
-use benches::idle::quiet_config;
 use benches::{self_timed, timed};
 use criterion::{
     BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main,
 };
-use raft::NodeId;
 use raft::quorum::{Joint, Majority};
+use raft::{Config, NodeId};
 
 /// From the proposal until all nodes have applied the entries.
 pub(crate) fn commit(c: &mut Criterion) {
@@ -113,6 +112,11 @@ fn quorum(c: &mut Criterion) {
         });
     }
     group.finish();
+}
+
+/// Returns settings without heartbeats or elections.
+fn quiet_config(id: NodeId) -> Config {
+    Config { heartbeat_ticks: 100_000_000, election_ticks: 1_000_000_000, ..fast_config(id) }
 }
 
 /// An idle tick.

@@ -187,7 +187,7 @@ fn options_without_an_effect_are_reported() {
         ("e2e --nodes 5 --clients 1 --synced", &["--synced", "--nodes"]),
         ("wal --payload 16 --secs 1", &["--payload"]),
         ("regions --groups 5", &["--groups"]),
-        ("idle --groups 5", &[]),
+        ("core --batch 5", &[]),
     ] {
         let (code, _, errors) = figures(&format!("{arguments} --filter nothing"), dir.path());
         let warnings = errors.lines().filter(|line| line.contains("has no effect"));
@@ -205,7 +205,6 @@ fn options_out_of_range_are_refused_before_anything_runs() {
     for (arguments, why) in [
         ("e2e --payload 9000000", "--payload 9000000 is too large"),
         ("stages --payload 256,9000000", "--payload 9000000 is too large"),
-        ("catchup --payload 5000000", "the limit is 4194304 bytes"),
         ("servers --against etcd --payload 5000000", "the limit is 4194304 bytes"),
         ("e2e --payload 100000", "4096 writes of 100000 bytes are more than a leader accepts"),
         ("e2e --payload 100000 --rate 50000", "more than a leader accepts"),
@@ -213,8 +212,8 @@ fn options_out_of_range_are_refused_before_anything_runs() {
         ("core-fixed --payload 18446744073709551615", "--payload must be between"),
         ("core --batch 0", "--batch must be between"),
         ("core-fixed --nodes 0", "--nodes must be between"),
-        ("idle --groups 0", "--groups must be between"),
-        ("catchup --clients 0", "--clients must be between"),
+        ("regions --groups 0", "--groups must be between"),
+        ("scripts --clients 0", "--clients must be between"),
         ("e2e --rounds 0", "--rounds must be between"),
         ("wal --secs NaN", "--secs must be between"),
         ("wal --dir file/logs", "can't write to file/logs"),

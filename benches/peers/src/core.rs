@@ -1,5 +1,4 @@
-//! `core`: propose, replicate and commit in a single thread. Also the cost of idle groups, and
-//! of a codec.
+//! `core`: propose, replicate and commit in a single thread. Also the memory of idle nodes.
 
 use crate::subject::*;
 use crate::util::*;
@@ -103,41 +102,6 @@ pub fn run_fixed(reg: Registry, opts: &Opts) {
     println!("core-fixed/{subject}/p{p}/b{b}\tentries\t{n}\tcount");
 }
 
-/// `idle`: the cost of a group that does nothing.
-pub fn run_idle(reg: Registry, opts: &Opts) {
-    let groups = opts.num("groups", 10_000) as usize;
-    // Created before any measurement, and kept for all rounds: one group, which is hot in the
-    // cache, and many.
-    let mut built = Vec::new();
-    for (name, make) in reg.idles {
-        for n in [1, groups] {
-            built.push((name.clone(), n, make(n)));
-        }
-    }
-    let mut out = Vec::new();
-    for (name, n, mut g) in built {
-        out.push(cell(format!("idle/{name}/groups{n}"), move || {
-            let g = &mut g;
-            let mut per = |f: &mut dyn FnMut(&mut Box<dyn IdleGroups>)| {
-                f(g);
-                let (k, t) = for_time(Duration::from_millis(100), || {
-                    for _ in 0..(1 + 1000 / n) {
-                        f(g);
-                    }
-                    (1 + 1000 / n) as u64
-                });
-                t.as_nanos() as f64 / (k as f64 * n as f64)
-            };
-            vec![
-                fig("tick_leader", per(&mut |g| g.tick_leaders()), "ns"),
-                fig("tick_follower", per(&mut |g| g.tick_followers()), "ns"),
-                fig("heartbeat_round", per(&mut |g| g.heartbeat_round()), "ns"),
-            ]
-        }));
-    }
-    interleave(out, opts.rounds(7), opts);
-}
-
 /// `memory`: heap and resident memory of an idle node. Each kind has a process of its own, so that
 /// it can't reuse what another one has freed.
 pub fn run_memory(reg: Registry, opts: &Opts) {
@@ -167,44 +131,4 @@ pub fn run_memory(reg: Registry, opts: &Opts) {
             drop(keep);
         }
     }
-}
-
-/// `codec`: encoding and decoding one append message.
-#[cfg(feature = "raftrs")]
-pub fn run_codec(opts: &Opts) {
-    use protobuf::Message as _;
-    let mut cells = Vec::new();
-    for p in opts.list("payload", &[16, 256, 4096]) {
-        for n in opts.list("batch", &[1, 64]) {
-            let msg = crate::raftrs::append_message(n, &noise(p, 1));
-            let bytes = msg.write_to_bytes().unwrap();
-            let shared = bytes::Bytes::from(bytes.clone());
-            cells.push(cell(format!("codec/raft-rs/p{p}/e{n}"), move || {
-                let time = Duration::from_millis(60);
-                let per = |(k, t): (u64, Duration)| t.as_nanos() as f64 / (k * n as u64) as f64;
-                let mut out = Vec::with_capacity(bytes.len() + 64);
-                let enc = per(for_time(time, || {
-                    out.clear();
-                    black_box(&msg).write_to_vec(&mut out).unwrap();
-                    black_box(&out);
-                    1
-                }));
-                let dec = per(for_time(time, || {
-                    black_box(raft::eraftpb::Message::parse_from_bytes(black_box(&bytes)).unwrap());
-                    1
-                }));
-                let dec_shared = per(for_time(time, || {
-                    let m = raft::eraftpb::Message::parse_from_carllerche_bytes(black_box(&shared));
-                    black_box(m.unwrap());
-                    1
-                }));
-                vec![
-                    fig("encode_per_entry", enc, "ns"),
-                    fig("decode_copy_per_entry", dec, "ns"),
-                    fig("decode_shared_per_entry", dec_shared, "ns"),
-                ]
-            }));
-        }
-    }
-    interleave(cells, opts.rounds(7), opts);
 }

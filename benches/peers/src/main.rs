@@ -74,12 +74,9 @@ Usage: peers SUBCOMMAND [OPTIONS], with the options of the same subcommand of `f
 
   core             raft-rs's core, and the least that any leader and its followers must do
   core-fixed       a fixed number of entries, for an instruction counter
-  idle             ticks and heartbeats of raft-rs's idle groups
   memory           the bytes of an idle node of raft-rs
   openraft-memory  the same for a node of openraft that isn't initialized
-  codec            encoding and decoding an append of raft-rs, like criterion's group `codec`
   wal              durable appends to raft-engine and to minimal logs
-  recovery         opening a log of 1 GiB, with a warm page cache and (as root) with a cold one
   e2e              three nodes of raft-rs with their logs
   openraft         the same for openraft
   servers          real servers of etcd, Redis and raftkv; needs `--features etcd`";
@@ -114,17 +111,12 @@ fn main() {
     match what {
         "core" => core::run(registry(), &opts),
         "core-fixed" => core::run_fixed(registry(), &opts),
-        "idle" => core::run_idle(registry(), &opts),
         "memory" => core::run_memory(registry(), &opts),
-        #[cfg(feature = "raftrs")]
-        "codec" => core::run_codec(&opts),
         #[cfg(feature = "openraft")]
         "openraft" => oraft::run(&opts),
         #[cfg(feature = "openraft")]
         "openraft-memory" => oraft::run_memory(&opts),
         "wal" => wal::run(registry(), &opts),
-        #[cfg(feature = "engine")]
-        "recovery" => wal::run_recovery(&opts),
         #[cfg(feature = "engine")]
         "e2e" => e2e::run(&opts),
         #[cfg(feature = "etcd")]

@@ -1,4 +1,4 @@
-//! raft-rs (the `raft` crate): its core, idle groups, memory, and message codec.
+//! raft-rs (the `raft` crate): its core, and its memory.
 
 use crate::subject::*;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType, Snapshot};
@@ -283,44 +283,6 @@ impl<S: Store> CoreCluster for Cluster<S> {
     }
 }
 
-pub struct Idle {
-    groups: Vec<Cluster<MemStorage>>,
-}
-
-impl Idle {
-    pub fn new(n: usize) -> Self {
-        let log = logger();
-        let groups =
-            (0..n).map(|_| Cluster::with_logger(3, Propose::Many, idle_config, &log)).collect();
-        Idle { groups }
-    }
-}
-
-fn idle_config(id: u64) -> Config {
-    // Heartbeats are far apart, so that a tick is only a tick. `heartbeat_round` asks
-    // for one itself.
-    Config { heartbeat_tick: 100_000_000, election_tick: 1_000_000_000, ..fast_config(id) }
-}
-
-impl IdleGroups for Idle {
-    fn tick_leaders(&mut self) {
-        for g in &mut self.groups {
-            g.nodes[0].0.tick();
-        }
-    }
-    fn tick_followers(&mut self) {
-        for g in &mut self.groups {
-            g.nodes[1].0.tick();
-        }
-    }
-    fn heartbeat_round(&mut self) {
-        for g in &mut self.groups {
-            g.nodes[0].0.ping();
-            g.pump();
-        }
-    }
-}
-
 /// Returns nodes from groups of three. The caller keeps them alive while it measures the heap.
 pub fn idle_nodes(n: usize, leaders: bool) -> Box<dyn std::any::Any> {
     let log = logger();
@@ -336,23 +298,6 @@ pub fn idle_nodes(n: usize, leaders: bool) -> Box<dyn std::any::Any> {
         }
     }
     Box::new(keep)
-}
-
-/// An append with `n` entries, for measuring the codec.
-pub fn append_message(n: usize, payload: &[u8]) -> Message {
-    let mut m = Message::default();
-    m.set_msg_type(MessageType::MsgAppend);
-    (m.to, m.from, m.term, m.log_term, m.index, m.commit) = (2, 1, 7, 7, 1_000_000, 999_990);
-    let entries: Vec<Entry> = (0..n as u64)
-        .map(|i| {
-            let mut e = Entry::default();
-            (e.term, e.index) = (7, 1_000_001 + i);
-            e.data = payload.to_vec().into();
-            e
-        })
-        .collect();
-    m.entries = entries.into();
-    m
 }
 
 pub fn register(r: &mut Registry) {
@@ -375,6 +320,5 @@ pub fn register(r: &mut Registry) {
         "raft-rs-tikv".into(),
         Box::new(|n| boxed(Cluster::<MemStorage>::new(n, Propose::Each, tikv_config))),
     ));
-    r.idles.push(("raft-rs".into(), Box::new(|n| Box::new(Idle::new(n)))));
     r.nodes.push(("raft-rs".into(), Box::new(idle_nodes)));
 }

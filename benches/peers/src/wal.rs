@@ -1,4 +1,4 @@
-//! `wal`: durable appends and recovery, with raft-engine and with minimal logs.
+//! `wal`: durable appends, with raft-engine and with minimal logs.
 
 use crate::disk::{fdatasync, make_file, Map, Space};
 use crate::subject::*;
@@ -106,16 +106,9 @@ pub mod engine {
     }
 
     impl Engine {
-        pub fn open(dir: &Path, prefill: bool) -> (Engine, u64) {
+        pub fn create(dir: &Path, prefill: bool) -> Engine {
             let e = E::open(config(dir, prefill)).unwrap();
-            let mut next = HashMap::new();
-            let mut found = 0;
-            for g in e.raft_groups() {
-                let (first, last) = (e.first_index(g).unwrap_or(1), e.last_index(g).unwrap_or(0));
-                found += last + 1 - first;
-                next.insert(g, last + 1);
-            }
-            (Engine { e, next, batch: LogBatch::default() }, found)
+            Engine { e, next: HashMap::new(), batch: LogBatch::default() }
         }
         pub fn append_opt(
             &mut self,
@@ -164,10 +157,7 @@ pub fn register(r: &mut Registry) {
     for (name, prefill) in [("raft-engine", false), ("raft-engine-prefilled", true)] {
         r.wals.push((
             name.into(),
-            Box::new(move |dir| {
-                let (e, n) = engine::Engine::open(dir, prefill);
-                (Box::new(e) as Box<dyn Wal>, n)
-            }),
+            Box::new(move |dir| Box::new(engine::Engine::create(dir, prefill))),
         ));
     }
     for (name, mapped, space) in [
@@ -180,7 +170,7 @@ pub fn register(r: &mut Registry) {
             name.into(),
             Box::new(move |dir| {
                 let f = Floor::create(&dir.join("log"), 256 << 20, mapped, space);
-                (Box::new(f) as Box<dyn Wal>, 0)
+                Box::new(f)
             }),
         ));
     }
@@ -200,8 +190,7 @@ pub fn run(reg: Registry, opts: &Opts) {
             let (cname, name) = (format!("wal/{name}/g{groups}/e{entries}/p256"), name.clone());
             cells.push(cell(cname, move || {
                 let mut log = log.borrow_mut();
-                let w =
-                    log.get_or_insert_with(|| open(&fresh_dir(&base, &format!("wal-{name}"))).0);
+                let w = log.get_or_insert_with(|| open(&fresh_dir(&base, &format!("wal-{name}"))));
                 let mut payloads = Pool::new(256);
                 let mut lat = Lat::default();
                 w.append(0..groups, entries, &mut payloads);
@@ -245,7 +234,7 @@ fn engine_cells(base: &Path, secs: Duration, cells: &mut Vec<Cell>) {
         let label = if prefill { "raft-engine-prefilled" } else { "raft-engine" };
         cells.push(cell(format!("wal/{label}/nosync/g1/e{entries}/p256"), move || {
             let dir = fresh_dir(&base, &format!("wal-nosync-{label}-{entries}"));
-            let (mut w, _) = engine::Engine::open(&dir, prefill);
+            let mut w = engine::Engine::create(&dir, prefill);
             let mut payloads = Pool::new(256);
             let (mut n, t0) = (0u64, Instant::now());
             // No more than the prefilled files can hold, so that there are no new ones.
@@ -313,83 +302,5 @@ fn engine_cells(base: &Path, secs: Duration, cells: &mut Vec<Cell>) {
                 f
             },
         ));
-    }
-}
-
-/// `recovery`: opening a log with 1 GiB of payload, with a cold and a warm page cache.
-#[cfg(feature = "engine")]
-pub fn run_recovery(opts: &Opts) {
-    let base = opts.dir();
-    let total = opts.num("mib", 1024) << 20;
-    let mut cells = Vec::new();
-    for (groups, per) in [(1u64, 256usize), (100, 16), (10_000, 1)] {
-        let base = base.clone();
-        cells.push(cell(format!("recovery/raft-engine/g{groups}/{}MiB", total >> 20), move || {
-            let dir = fresh_dir(&base, &format!("recovery{groups}"));
-            let mut payloads = Pool::new(256);
-            let (mut w, _) = engine::Engine::open(&dir, false);
-            let mut n = 0u64;
-            while n * 256 < total {
-                w.append_opt(0..groups, per, &mut payloads, false);
-                n += groups * per as u64;
-            }
-            w.sync();
-            drop(w);
-            let mut times = Vec::new();
-            let h0 = heap_in_use();
-            let mut heap = 0;
-            for cold in [true, false] {
-                if cold {
-                    drop_caches();
-                }
-                let t = Instant::now();
-                let (w, found) = engine::Engine::open(&dir, false);
-                times.push(t.elapsed().as_secs_f64());
-                assert_eq!(found, n);
-                heap = heap_in_use().saturating_sub(h0);
-                drop(w);
-            }
-            let _ = std::fs::remove_dir_all(&dir);
-            vec![
-                fig("cold", times[0] * 1e3, "ms"),
-                fig("warm", times[1] * 1e3, "ms"),
-                fig("entries", n as f64, "count"),
-                fig("heap_per_entry", heap as f64 / n as f64, "B"),
-            ]
-        }));
-    }
-    // The lower bound: read it once from start to end, and compute the checksum.
-    cells.push(cell(format!("recovery/floor-read-crc32c/{}MiB", total >> 20), move || {
-        let dir = fresh_dir(&base, "recovery-floor");
-        let path = dir.join("f");
-        let f = make_file(&path, Space::Zeroed, total as usize, 0);
-        let mut times = Vec::new();
-        let mut buf = vec![0u8; 1 << 20];
-        for cold in [true, false] {
-            if cold {
-                drop_caches();
-            }
-            let t = Instant::now();
-            let (mut at, mut sum) = (0, 0);
-            while at < total {
-                f.read_exact_at(&mut buf, at).unwrap();
-                sum = crc32c::crc32c_append(sum, &buf);
-                at += buf.len() as u64;
-            }
-            std::hint::black_box(sum);
-            times.push(t.elapsed().as_secs_f64());
-        }
-        let _ = std::fs::remove_dir_all(&dir);
-        vec![fig("cold", times[0] * 1e3, "ms"), fig("warm", times[1] * 1e3, "ms")]
-    }));
-    interleave(cells, opts.rounds(3), opts);
-}
-
-/// Requires root. Without it, the 'cold' figures are warm ones.
-pub fn drop_caches() {
-    // SAFETY: no arguments.
-    unsafe { libc::sync() };
-    if std::fs::write("/proc/sys/vm/drop_caches", "3").is_err() {
-        eprintln!("not root: the page cache stays warm");
     }
 }

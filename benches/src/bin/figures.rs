@@ -25,8 +25,6 @@ enum Measurement {
     ///
     /// Run it under `valgrind --tool=callgrind` with two values of --entries, and take the difference.
     CoreFixed(FigureOptions),
-    /// Duration of ticks and heartbeat rounds in nanoseconds, for one and for many groups
-    Idle(FigureOptions),
     /// Bytes per idle node.
     Memory(FigureOptions),
     /// SET and GET with 256 clients, on three servers of raftkv and of others. Needs `--against etcd`, `--redis PROGRAM`, `--rate` or `--outages`
@@ -40,9 +38,6 @@ enum Measurement {
     /// Appends to the log, synced and not.
     #[cfg(feature = "store")]
     Wal(FigureOptions),
-    /// Time to open a log.
-    #[cfg(feature = "store")]
-    Recovery(FigureOptions),
     /// Three stores in one process, each with a synced log
     ///
     /// `raftkv` uses mapped appends, like a server. `raftkv-direct` and `raftkv-written` take the
@@ -56,9 +51,6 @@ enum Measurement {
     /// Theoretical minimum for `e2e`, i.e. syncs and thread switches without any stores
     #[cfg(feature = "store")]
     Floor(FigureOptions),
-    /// Like `e2e`, while one store catches up from a snapshot
-    #[cfg(feature = "store")]
-    Catchup(FigureOptions),
     /// Clusters with many regions: capacity, throughput, transactions, growth and idle cost
     #[cfg(feature = "store")]
     Regions(FigureOptions),
@@ -176,16 +168,11 @@ fn run(measurement: &Measurement, options: &FigureOptions) -> Result<(), String>
         _ if let Some(peer) = options.against => benches::against::run(peer, options)?,
         Measurement::Core(_) => benches::core::run(options),
         Measurement::CoreFixed(_) => benches::core::run_fixed(options),
-        Measurement::Idle(_) => benches::idle::run(options),
         Measurement::Memory(_) => benches::memory::run(options)?,
         #[cfg(feature = "store")]
         Measurement::Wal(_) => on_disk(options, store::wal::run),
         #[cfg(feature = "store")]
-        Measurement::Recovery(_) => on_disk(options, store::recovery::run),
-        #[cfg(feature = "store")]
         Measurement::Floor(_) => on_disk(options, store::floor::run),
-        #[cfg(feature = "store")]
-        Measurement::Catchup(_) => on_disk(options, store::catchup::run),
     }
     Ok(())
 }

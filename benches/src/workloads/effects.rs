@@ -10,19 +10,16 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
     let always = match subcommand {
         "core" => "rounds secs filter payload batch no-n5 against",
         "core-fixed" => "payload batch subject entries nodes",
-        "idle" => "rounds secs filter no-range groups",
         "memory" => "nodes only",
         "servers" => {
             "rounds secs filter dir payload batch clients keys against peers program redis rate baseline \
              outages"
         }
         "wal" | "floor" => "rounds secs filter dir no-range",
-        "recovery" => "rounds filter dir no-range mib",
         "e2e" => {
             "rounds secs filter payload clients rate round-trip stores disk against chart baseline"
         }
         "stages" => "secs payload clients rate round-trip stores disk pass chart",
-        "catchup" => "rounds secs filter dir no-range payload clients keys behind limit-mib",
         "regions" => "filter dir quick",
         "scripts" => "rounds secs filter dir clients program",
         "overload" => "secs dir",

@@ -20,7 +20,7 @@ const NODE_BYTES: u64 = size_of::<raft::RawNode>() as u64;
 pub fn check_limits(subcommand: &str, options: &FigureOptions) -> Result<(), String> {
     let used = used_options(subcommand, options);
     let sizes = |values: Vec<usize>| values.into_iter().map(|value| value as u64).collect();
-    let counts: [(&str, u64, Vec<u64>); 10] = [
+    let counts: [(&str, u64, Vec<u64>); 7] = [
         ("rounds", 1, vec![options.rounds(1) as u64]),
         ("payload", 0, sizes(options.payloads(&[]))),
         ("batch", 1, sizes(options.batches(&[]))),
@@ -28,9 +28,6 @@ pub fn check_limits(subcommand: &str, options: &FigureOptions) -> Result<(), Str
         ("nodes", 1, vec![options.nodes(1) as u64]),
         ("groups", 1, vec![options.groups as u64]),
         ("keys", 0, vec![options.keys]),
-        ("behind", 0, vec![options.behind]),
-        ("mib", 0, vec![options.mib]),
-        ("limit-mib", 0, vec![options.limit_mib]),
     ];
     for (name, least, values) in counts {
         if used.contains(&name) && values.iter().any(|it| !(least..=COUNT_MAX).contains(it)) {
@@ -67,7 +64,6 @@ fn check_sizes(subcommand: &str, options: &FigureOptions) -> Result<(), String> 
                 (payload + 64) * entries.min(COMPACT_EVERY).max(batch),
             )
         }
-        "idle" => check_memory("--groups", options.groups as u64 * 6 * NODE_BYTES),
         "memory" => check_memory("--nodes", options.nodes(0) as u64 * NODE_BYTES),
         #[cfg(feature = "store")]
         "e2e" | "stages" => {
@@ -84,14 +80,13 @@ fn check_sizes(subcommand: &str, options: &FigureOptions) -> Result<(), String> 
             check_store(payload, raftstore::command::BODY_BYTES_MAX, writes, "--clients or --rate")
         }
         #[cfg(feature = "store")]
-        "catchup" | "servers" => {
-            let is_catchup = subcommand == "catchup";
-            let writes = largest(options.clients(&[if is_catchup { 64 } else { 256 }]));
+        "servers" => {
+            let writes = largest(options.clients(&[256]));
             check_store(payload, kv_db::command::VALUE_BYTES_MAX, writes, "--clients")?;
 
             // `servers` has a default of its own.
             let has_keys = std::env::args().any(|argument| argument.starts_with("--keys"));
-            let keys = if is_catchup || has_keys { options.keys } else { 10_000 };
+            let keys = if has_keys { options.keys } else { 10_000 };
             check_memory("--payload or --keys", 3 * keys * (payload + 64))
         }
         #[cfg(feature = "store")]

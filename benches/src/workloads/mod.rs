@@ -3,7 +3,6 @@
 pub mod cluster;
 pub mod core;
 pub mod effects;
-pub mod idle;
 pub mod limits;
 pub mod memory;
 #[cfg(feature = "store")]

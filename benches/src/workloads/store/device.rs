@@ -1,4 +1,4 @@
-//! Disk statistics, and control over the page cache.
+//! Disk statistics.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,14 +25,4 @@ pub(super) fn wait_until_idle() {
             return;
         }
     }
-}
-
-/// Drops the page cache, so that the log is read from disk. Returns false if we
-/// don't have permission.
-#[must_use]
-pub fn drop_caches() -> bool {
-    // The kernel can't drop dirty pages, so sync them first.
-    let synced = std::process::Command::new("sync").status();
-    synced.is_ok_and(|status| status.success())
-        && std::fs::write("/proc/sys/vm/drop_caches", "3").is_ok()
 }

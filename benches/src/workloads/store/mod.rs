@@ -1,6 +1,5 @@
 //! The workloads that write a log, and therefore need a store.
 
-pub mod catchup;
 pub mod commit;
 mod connection;
 pub mod device;
@@ -10,7 +9,6 @@ mod key_value;
 mod model;
 mod network;
 pub mod overload;
-pub mod recovery;
 pub mod regions;
 pub mod replicas;
 mod replicated_log;

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::measure::checkout::metadata;
+use crate::measure::checkout::{self, metadata};
 use crate::measure::options::FigureOptions;
 
 /// Builds `raftkv`, and returns its path.
@@ -17,7 +17,7 @@ pub(crate) fn build_server() -> Result<PathBuf, String> {
 /// Returns a command of Cargo for the workspace in `dir`, relative to `benches`.
 fn cargo_in(dir: &str, arguments: &[&str]) -> Command {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir).join("Cargo.toml");
-    let mut cargo = Command::new("cargo");
+    let mut cargo = checkout::cargo();
     cargo.args(arguments).arg("--manifest-path").arg(manifest);
     cargo
 }
@@ -39,7 +39,7 @@ pub(super) fn peers_program(feature: &str, options: &FigureOptions) -> Result<Pa
     // This is the profile of `cargo figures`, so a setting for either profile reaches both sides.
     let mut cargo = cargo_in("peers", &["build", "--profile", "bench", "--locked"]);
     cargo.args(["--no-default-features", "--features", feature]);
-    let ours = metadata(Command::new("cargo").current_dir(env!("CARGO_MANIFEST_DIR")))?;
+    let ours = metadata(checkout::cargo().current_dir(env!("CARGO_MANIFEST_DIR")))?;
     let target = ours["target_directory"].as_str().ok_or("Cargo names no target directory")?;
     cargo.arg("--target-dir").arg(Path::new(target).join("peers"));
 

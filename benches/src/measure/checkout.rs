@@ -224,8 +224,16 @@ impl Checkout {
     }
 }
 
-fn cargo() -> Command {
-    Command::new(env::var_os("CARGO").unwrap_or("cargo".into()))
+/// Returns a command for Cargo, without the variables in which `cargo run` describes this package.
+/// Build scripts such as that of `ring` watch them, so Cargo would not reuse a build from a shell.
+pub(super) fn cargo() -> Command {
+    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or("cargo".into()));
+    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(name);
+        }
+    }
+    cargo
 }
 
 pub(super) fn metadata(cargo: &mut Command) -> Result<Value, String> {
@@ -289,6 +297,30 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn our_cargo_and_that_of_a_shell_reuse_each_others_builds() {
+        // Cargo has set these for this test. The build script of `ring` watches them too.
+        let watched = ["CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "CARGO_PKG_VERSION_PRE"];
+        let watches =
+            watched.map(|name| format!("println!(\"cargo::rerun-if-env-changed={name}\");"));
+        let dir = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("Cargo.toml", "package.name = 'a'\nlib.path = 'lib.rs'\n[workspace]"),
+            ("build.rs", &format!("fn main() {{ {} }}", watches.concat())),
+            ("lib.rs", ""),
+        ] {
+            fs::write(dir.path().join(file), text).unwrap();
+        }
+
+        let compiles = |cargo: &mut Command| {
+            cargo.args(["check", "--offline", "--message-format=json", "--target-dir=target"]);
+            output(cargo.current_dir(&dir)).unwrap().contains(r#""fresh":false"#)
+        };
+        let mut in_shell = Command::new(env!("CARGO"));
+        assert!(compiles(watched.iter().fold(&mut in_shell, Command::env_remove)));
+        assert!(!compiles(&mut cargo()));
+    }
 
     #[test]
     fn a_manifest_gets_the_profiles_of_another() {

@@ -8,13 +8,15 @@
 //! because that's faster for etcd than one each.
 //!
 //! raftkv is also measured with `--wal direct`, and with pipelines of `--batch` writes. These keep
-//! the same number of writes in flight on fewer connections.
+//! the same number of writes in flight on fewer connections. The loads of [`limiter`] mix commands
+//! on one connection.
 //!
 //! `--redis PROGRAM` adds a master of Redis with two replicas, and the same client as raftkv. All
 //! three sync each write, but the master doesn't wait for the others. `--no-etcd` leaves out etcd.
 //! `--baseline PROGRAM` adds another build of raftkv, and `--rate` selects an open loop. `--outages`
 //! makes the leader fail during that loop.
 
+mod limiter;
 mod outage;
 mod steady;
 
@@ -35,6 +37,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+use self::limiter::Hit;
 use crate::leader::{at_leader, term_in_info};
 use crate::processes::{free_addresses, Outcome, Processes};
 use crate::util::*;
@@ -352,9 +355,16 @@ fn name_of(key: u64, len: usize) -> String {
     format!("{len}:{key:08}")
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Set,
+    Get,
+    Limiter(Hit),
+}
+
 #[derive(Clone, Copy)]
 struct Requests {
-    is_get: bool,
+    kind: Kind,
     /// The requests in a pipeline.
     depth: usize,
     keys: u64,
@@ -364,7 +374,7 @@ struct Requests {
 
 /// Lets each client send one pipeline after the other, and returns all latencies.
 async fn load(clients: Vec<Client>, requests: Requests, value: Bytes, time: Duration) -> Lat {
-    let Requests { is_get, depth, keys, stride } = requests;
+    let Requests { kind, depth, keys, stride } = requests;
     let (stop, counter) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let ask = |mut client: Client| {
         let (stop, counter, value) = (stop.clone(), counter.clone(), value.clone());
@@ -374,7 +384,7 @@ async fn load(clients: Vec<Client>, requests: Requests, value: Bytes, time: Dura
                 let next = |_| name_of(counter.fetch_add(stride, Relaxed) % keys, value.len());
                 let names: Vec<_> = (0..depth).map(next).collect();
                 let start = Instant::now();
-                if is_get {
+                if kind == Kind::Get {
                     client.get(&names[0], value.len()).await;
                 } else {
                     client.set(&names, &value).await;
@@ -435,7 +445,13 @@ pub fn run(opts: &Opts) {
             .into_iter()
             .flat_map(|it| loads.iter().map(move |load| (it, load)))
         {
-            let op = if requests.is_get { "get" } else { "set" };
+            let op = match requests.kind {
+                Kind::Set => "set",
+                Kind::Get => "get",
+                Kind::Limiter(Hit::Incr) => "limiter-incr",
+                Kind::Limiter(Hit::Transaction) => "limiter-transaction",
+                Kind::Limiter(Hit::Script) => "limiter-script",
+            };
             let mut id = format!("servers/{name}/{op}/p{payload}/c{count}");
             id.extend(
                 (requests.depth > 1 && rate.is_none()).then(|| format!("/d{}", requests.depth)),
@@ -457,7 +473,7 @@ pub fn run(opts: &Opts) {
                         fill(clients(system, leader, 8, conns).await, keys, &value).await;
                         // A new log has yet to fill its files.
                         let depth = if system == System::Etcd { 1 } else { count.min(64) };
-                        let writes = Requests { is_get: false, depth, ..requests };
+                        let writes = Requests { kind: Kind::Set, depth, ..requests };
                         load(
                             clients(system, leader, count / depth, conns).await,
                             writes,
@@ -472,6 +488,16 @@ pub fn run(opts: &Opts) {
 
                 let Some(rate) = rate else {
                     return servers.at_leader(&runtime, async |leader| {
+                        if let Kind::Limiter(hit) = requests.kind {
+                            let redis = Redis::connect(leader).await.expect("the leader answers");
+                            let load = limiter::load(redis, hit, keys, value.clone(), secs);
+                            let lat = async {
+                                let lat =
+                                    tokio::spawn(load).await.expect("a client does not panic");
+                                lat.unwrap_or_else(|why| panic!("{id}: {why}"))
+                            };
+                            return measure(servers, lat).await;
+                        }
                         let clients = clients(system, leader, count / requests.depth, conns).await;
                         measure(servers, load(clients, requests, value.clone(), secs)).await
                     });
@@ -501,25 +527,32 @@ fn loads(opts: &Opts, system: System, keys: u64) -> Vec<(usize, Requests, Option
     pipelines.retain(|depth| *depth != 1 && system != System::Etcd);
     if opts.has("rate") {
         let requests =
-            Requests { is_get: false, depth: *pipelines.first().unwrap_or(&1), keys, stride };
+            Requests { kind: Kind::Set, depth: *pipelines.first().unwrap_or(&1), keys, stride };
         let at = |rate| counts.iter().map(move |&count| (count, requests, Some(rate)));
         return opts.list("rate", &[]).into_iter().flat_map(at).collect();
     }
 
-    let writes = [1].into_iter().chain(pipelines).map(|depth| (false, depth));
+    let writes = [1].into_iter().chain(pipelines).map(|depth| (Kind::Set, depth));
 
     let mut loads = Vec::new();
-    for (is_get, depth) in writes.chain([(true, 1)]) {
+    for (kind, depth) in writes.chain([(Kind::Get, 1)]) {
         let fitting: Vec<_> =
             counts.iter().filter(|count| count.checked_rem(depth) == Some(0)).collect();
         if fitting.is_empty() && opts.has("batch") {
             eprintln!("warning: --batch {depth} has no effect, since it divides none of --clients");
         }
         loads.extend(
-            fitting
-                .into_iter()
-                .map(|&count| (count, Requests { is_get, depth, keys, stride }, None)),
+            fitting.into_iter().map(|&count| (count, Requests { kind, depth, keys, stride }, None)),
         );
+    }
+    if system != System::Etcd {
+        loads.extend([Hit::Incr, Hit::Transaction, Hit::Script].map(|hit| {
+            (
+                limiter::IN_FLIGHT,
+                Requests { kind: Kind::Limiter(hit), depth: 1, keys, stride },
+                None,
+            )
+        }));
     }
     loads
 }

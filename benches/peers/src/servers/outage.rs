@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 
 use super::steady::send_at_rate;
-use super::{clients, fill, wait_for_checkpoints, Asked, Requests, Servers, System, KEYS};
+use super::{clients, fill, wait_for_checkpoints, Asked, Kind, Requests, Servers, System, KEYS};
 use crate::util::{cell, fig, noise, Cell, Figure, Opts};
 
 /// The ways in which the leader fails, and their signals.
@@ -36,7 +36,7 @@ pub(super) fn cells(
     program: &str,
 ) -> [Cell; FAULTS.len()] {
     let (keys, time) = (opts.num("keys", KEYS).max(1), opts.secs(3.0));
-    let requests = Requests { is_get: false, depth: 1, keys, stride: 1 };
+    let requests = Requests { kind: Kind::Set, depth: 1, keys, stride: 1 };
     let value = Bytes::from(noise(opts.num("payload", 256) as usize, 19));
 
     FAULTS.map(|(fault, signal)| {

@@ -71,7 +71,25 @@ pub struct RestoreArgs {
     pub store: FounderArgs,
 }
 
+const RECOVER_NOTES: &str = "\
+With --backup, name every directory that you have. They are compared to find old copies, but a copy that is only a few
+seconds old can pass as current. An old or damaged directory provides its intact data, but its store counts as lost.
+The machine needs memory for all data of the cluster, plus that of one store. If you include stores that `ctl repair`
+has given up, allow for one more copy of the data for each repair.
+
+After a repair, each region comes from the survivors if possible, and otherwise from the stores that were given up:
+  - Keys from those stores always get a warning. It needs no --accept-loss if you have named an undamaged directory
+    of every store, and no keys are missing or outdated.
+  - If the survivors only have an outdated copy of a region, even older data may replace it. Recover the survivors
+    alone too, and compare.
+  - A transaction that the repair itself has left half done gets no warning if the survivors provide all its keys.
+  - A store that the repair knew nothing about counts as a survivor if it has reached one since. Recover its
+    directory separately.
+
+Without --backup, DIR itself becomes a new cluster of one store, which cannot be undone.";
+
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[command(after_help = RECOVER_NOTES)]
 pub struct RecoverArgs {
     /// Data directory of the store, which must not be running
     #[arg(value_name = "DIR")]
@@ -396,9 +414,12 @@ pub(super) fn start_command(data: &dyn fmt::Display, record: &StoreFile) -> Stri
         at.parse().map_or(at.starts_with("localhost:"), |at: SocketAddr| is_loopback(at.ip()))
     };
     let is_exposed = note.get("listen").is_some_and(|at| !is_local(at));
-    let lacks = |with, without| is_exposed && note.get(with).or(note.get(without)).is_none();
-    let password = if lacks("password-file", "no-password") { " --password-file FILE" } else { "" };
-    let tls = if lacks("tls", "no-tls") { " --tls DIR" } else { "" };
+    let is_peer_exposed = record.addresses.get(&record.store).is_some_and(|at| !is_local(at));
+    let lacks = |with, without| note.get(with).or(note.get(without)).is_none();
+    let needs_password = is_exposed && lacks("password-file", "no-password");
+    let needs_tls = (is_exposed || is_peer_exposed) && lacks("tls", "no-tls");
+    let password = if needs_password { " --password-file FILE" } else { "" };
+    let tls = if needs_tls { " --tls DIR" } else { "" };
     format!("raftkv server --data {data}{peers}{listen}{password}{tls}")
 }
 

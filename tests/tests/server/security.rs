@@ -171,6 +171,8 @@ fn a_client_port_beyond_loopback_needs_a_choice_about_the_password() {
         let (_, says) = run(&["init", dir, "--id", "1", "--peers", &peers, "--listen", listen]);
         assert!(says.ends_with("--password-file FILE --tls DIR\n"), "{says}");
     }
+    let (_, says) = run(&["init", &path("peer"), "--id", "1", "--peers", "1=db1.example:8001"]);
+    assert!(says.ends_with("--listen HOST:PORT --tls DIR\n"), "{says}");
     is_refused(&[]);
     starts(&["--password-file", &password]);
     starts(&[]);

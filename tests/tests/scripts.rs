@@ -538,7 +538,7 @@ fn the_traces_that_tlc_has_checked_are_still_produced() {
     assert!(
         printed == checked,
         "The traces differ from those that TLC has checked: {first}\n\
-         If the change is intended, check the new traces with TLC as docs/internals/traces.md describes. \
+         If the change is intended, check the new traces with TLC as tests/src/bin/traces/README.md describes. \
          Only then renew the digests:\n\
          cargo run -q -p tests --no-default-features --bin traces > tests/traces.txt"
     );

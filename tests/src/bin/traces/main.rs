@@ -1,5 +1,5 @@
 //! Writes seeded runs of the core as traces for etcd's TLA+ specification.
-//! See `docs/internals/traces.md`.
+//! The README beside this file says how to check them.
 //!
 //! | file | job |
 //! |---|---|

@@ -84,6 +84,21 @@ impl<S: State> ReplicaBuilder<S> {
 
     /// Sets how long commands and reads are retried and awaited: 1 ms to a day. The default is ten
     /// seconds, or six election timeouts if that is more.
+    ///
+    /// A refusal is retried until then, but `Refusal::Busy` only in the first half of that time, since a
+    /// busy leader may need the other half. On the leader, an unknown outcome takes 10 % longer.
+    ///
+    /// So that a replica refuses no load that your state could serve, allow ten times each of these:
+    ///
+    /// - The time of a lone command, divided by the share of the capacity that is spare. A command of
+    ///   160 ms at a load of 75 % needs 6.4 s.
+    /// - The state's time for one command of each waiting caller. Count every store as if it had as many
+    ///   callers as the busiest. With commands of 10 ms, 100 callers on one of three stores need 30 s.
+    ///
+    /// Under overload, a replica only takes what it can serve in about a third of the timeout, and refuses
+    /// the rest at once. It keeps serving at least two thirds of its capacity, and recovers within seven
+    /// timeouts after the overload. Commands may still get an unknown outcome if they suddenly become much
+    /// more costly, or if the state does its work in `end_batch`.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = Some(timeout);
         self

@@ -24,7 +24,8 @@
 //!
 //! That is too short to hide a large save from clients. A machine that can tell when its save holds
 //! too much memory may ask for *slow* saves. While there are writes, those take 30 % of the time
-//! until the next one is due, but they write at least 8 MiB per second.
+//! until the next one is due, but they write at least 8 MiB per second. Meanwhile, the log grows
+//! by another 30 %, so a restart just before the end of a save takes up to half as long again.
 //!
 //! ```text
 //! tick ─► is_due? ─► begin ─► the machine writes, as the pacer allows ─► succeeded, failed or aborted

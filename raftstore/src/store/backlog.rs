@@ -8,6 +8,9 @@
 //! | received as a follower | what [`StoreConfig`] allows to be in flight and in application | The store ignores appends, and their leaders repeat them. |
 //! | proposed here, and committed | [`Room::backlog_bytes_max`](crate::machine::Room::backlog_bytes_max) | New proposals wait in their groups. After [`HOLD_TIMEOUTS`], they are refused. |
 //!
+//! In the server, a follower's bound is about a tenth of `--max-memory`, from 4 to 80 MiB, and a leader's
+//! is a 16th of its free memory.
+//!
 //! A region only counts while it has something to apply. Its other entries may need the next append
 //! to be committed, and one without a majority would hold up all others.
 

@@ -3,6 +3,9 @@
 //! Each run only has some kinds of moves, with weights of its own. Then a rare combination fills
 //! whole runs, instead of hiding among all the others. Moves are chosen by the current state, so
 //! that most have an effect. None is written for a particular rule.
+//!
+//! No run applies entries before its own disk has them, or keeps a removed leader in office, since
+//! both options put duties on the caller.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;

@@ -197,6 +197,9 @@ impl Run {
     }
 
     /// Lets the group run without faults, until the voters of a leader have applied a new command.
+    ///
+    /// The group gets the help that a caller would give: a leader compacts its log if it reports an obstacle,
+    /// and servers that stay without a leader and disagree on the members restart with `commit_hints`.
     fn recover(&mut self) -> Result<(), String> {
         let (all, timeout) = (self.all(), self.setup.election_ticks);
         self.setup.settings.push(Setting::Timers);

@@ -181,7 +181,7 @@ fn a_report_shows_the_entries_that_it_is_about() {
     assert_says(&report, &["n1: 7@1 8@1 9@1 [10@1] 11@1 ", "n2: 7@1 8@1 9@1 [10@2] 11@2 "]);
 }
 
-/// This is the example in `docs/testing/own-raft.md`.
+/// `docs/testing/own-raft.md` refers to this as its example of a scripted test.
 #[test]
 fn a_deposed_leader_refuses_a_lost_write() {
     let mut cluster = Cluster::<Raft>::sim(3, 42);

@@ -1,5 +1,27 @@
 //! The crate `raft` as a `Node`. Unlike the example, it has snapshots, pre-votes, no-op entries,
 //! forwarding and ReadIndex.
+//!
+//! To wrap another library:
+//!
+//! - Let the library use its in-memory storage. Copy each change to a file through `io`, and rebuild
+//!   the storage from that file in `start`.
+//! - Make sure that the storage's snapshots contain your state machine. Some ready-made storages leave
+//!   the data empty, and need a wrapper that fills it in.
+//! - Handle every `Ready` at the end of `tick`, `receive` and `request`.
+//! - Save a `Ready`'s commit index, entries and snapshot in one `write` or `append`. Otherwise, a crash
+//!   could leave a commit index outside of the saved log.
+//! - Report a snapshot as delivered right after sending it (raft-rs: `report_snapshot`). The simulated
+//!   network confirms nothing, so the leader could otherwise wait forever.
+//! - If the library refuses a message, drop the message. If it refuses a proposal that came straight
+//!   from a client, answer `NotApplied`.
+//! - Seed the library's election timeouts from `io.random`. If it takes no seed, draw a timeout for
+//!   each term, and overwrite the library's choice before each `tick` (raft-rs:
+//!   `set_randomized_election_timeout`).
+//! - If the library has no `Ready`, and writes and sends through callbacks, those have no access to
+//!   `io`. Let them fill one queue, which keeps their order, and pass it to `io` before your method
+//!   returns.
+//! - If the library emits messages in the order of a `HashMap`, sort them by receiver, with a stable
+//!   sort.
 
 use std::collections::{BTreeMap, BTreeSet};
 

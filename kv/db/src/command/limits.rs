@@ -1,6 +1,6 @@
 //! Limits on the input of clients, and on memory.
 //!
-//! `docs/server/limits.md` lists all of them, with their errors.
+//! `docs/server/limits.md` lists all of them.
 //!
 //! [`DECLARED_BYTES_MAX`] is the same as in Redis. If a client announces even more, it probably isn't
 //! a Redis client at all. Below that, a command that is too large gets skipped without storing it, so

@@ -58,6 +58,9 @@ pub trait Transport: Send + Sync {
     /// | [`SendError::Full`] | keeps the content, tries again each millisecond, and packs what has piled up into fewer messages |
     /// | [`SendError::TooLarge`] | sends the content in pieces |
     /// | any other | counts the message as lost, and slows down |
+    ///
+    /// A store keeps about 100 MiB at most for each other store. While anything has waited for half a
+    /// second, it forwards no further commands there, and refuses them as `Busy` if their time runs out.
     fn send(&self, to: StoreId, message: Vec<u8>) -> Result<(), SendError>;
 
     /// Stops receiving, because the store has ended.

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The store counts all of this anyway ([`raftstore::node::metrics`]), and the values are only read
-//! here, so metrics don't slow down commands. Names never change. They are in
-//! `docs/server/metrics.md`, which a test compares with the actual output.
+//! here, so metrics don't slow down commands. Names never change. Each metric's help
+//! is its documentation, and `docs/server/metrics.md` picks those that an operator watches.
 //!
 //! Only the first region has series of its own, since a store may have thousands. The others are in
 //! totals.

@@ -152,31 +152,34 @@ impl Scrape {
     }
 }
 
-/// Compares the metrics of a running store with the documentation.
+/// `/metrics` is the only full list, and the manual may only name metrics that it has.
 #[test]
-fn the_documentation_lists_all_names() {
+fn every_metric_explains_itself_and_the_manual_names_no_other() {
     let dir = TempDir::new().expect("a directory");
     let watched = alone(&dir);
     let scrape = watched.wait("a beat", |now| now.samples.contains_key(OWN_REGIONS));
-    let (_, table) = DOCUMENTATION.split_once("## All metrics").expect("the table");
-    let documented: BTreeMap<String, String> = table
-        .lines()
-        .filter_map(|line| {
-            let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-            let name = cells.get(1)?.strip_prefix('`')?.strip_suffix('`')?;
-            Some((name.to_owned(), (*cells.get(2)?).to_owned()))
-        })
-        .collect();
-    assert!(documented.len() > 50, "{documented:?}");
-    assert_eq!(scrape.kinds, documented);
+    let page = get(&watched.endpoint, "GET /metrics HTTP/1.1\r\nHost: here\r\n\r\n");
     let own = METRICS.iter().map(|metric| (metric.name, metric.kind, metric.help));
     let cluster = CLUSTER_METRICS.iter().map(|metric| (metric.name, metric.kind, metric.help));
     let mut names = BTreeSet::new();
     for (name, kind, help) in own.chain(cluster) {
-        let row = format!("| `{name}` | {} | {help} |", kind.name());
-        assert!(DOCUMENTATION.contains(&row), "{row}");
+        let head = format!("# HELP {name} {help}\n# TYPE {name} {}\n", kind.name());
+        assert!(page.contains(&head) && help.ends_with('.'), "{head}");
         assert_eq!(name.ends_with("_total"), kind == MetricKind::Counter, "{name}");
         assert!(names.insert(name), "{name} is there twice");
+    }
+    assert!(scrape.kinds.keys().eq(&names), "{:?}", scrape.kinds);
+    assert_eq!(names.len(), 89, "dashboards rely on each name, so this number may only rise");
+
+    let words = DOCUMENTATION.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let documented: BTreeSet<&str> = words.filter(|word| word.starts_with("raftkv_")).collect();
+    assert!(documented.len() > 10, "{documented:?}");
+    for name in documented {
+        assert!(
+            names.contains(name)
+                || scrape.samples.keys().any(|it| it.starts_with(&format!("{name}{{"))),
+            "{name}"
+        );
     }
     let with_samples = |name: &&str| {
         let is_of = |series: &String| series.starts_with(*name);

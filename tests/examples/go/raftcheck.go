@@ -245,7 +245,7 @@ func Serve[M any](options Options, start func(*Io[M]) Node[M]) {
 	}
 }
 
-// ---- The protocol, which docs/testing/raftcheck-protocol.md defines ----
+// ---- The protocol, which docs/testing/raftcheck.md defines ----
 
 type hello struct {
 	Protocol      int  `json:"protocol"`

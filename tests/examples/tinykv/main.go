@@ -658,7 +658,7 @@ func callers(countMax int) []runtime.Frame {
 	return result
 }
 
-// ---- The protocol, which docs/testing/raftcheck-protocol.md defines ----
+// ---- The protocol, which docs/testing/raftcheck.md defines ----
 
 type hello struct {
 	Protocol      int  `json:"protocol"`

@@ -1,4 +1,4 @@
-//! The lines that a program reads and writes. `docs/testing/raftcheck-protocol.md` defines them.
+//! The lines that a program reads and writes. `docs/testing/raftcheck.md` defines them.
 //!
 //! Unknown fields are refused, since a mistyped one would otherwise look like a mistake in Raft.
 //! But JSON libraries differ in how they print nothing, so a missing field, `null` and an empty value

@@ -7,6 +7,7 @@
 
 mod commands;
 mod grammar;
+mod pipelines;
 mod wire;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -214,19 +215,21 @@ fn run(server: &mut Connection, commands: &[Words]) -> Outcome {
 }
 
 impl Outcome {
-    /// Describes the first difference from Redis, after the commands that lead to it.
-    fn difference(&self, redis: &Outcome, commands: &[Words]) -> Option<String> {
-        let mut pairs = self.replies.iter().zip(&redis.replies);
+    /// Describes the first difference from what is expected, after the commands that lead to it.
+    fn difference(&self, expected: &Outcome, commands: &[Words]) -> Option<String> {
+        let mut pairs = self.replies.iter().zip(&expected.replies);
         let (count, ours, theirs) = match pairs.position(|(a, b)| a != b) {
             Some(at) => {
-                (at + 1, format!("{:?}", self.replies[at]), format!("{:?}", redis.replies[at]))
+                (at + 1, format!("{:?}", self.replies[at]), format!("{:?}", expected.replies[at]))
             }
-            None if self.keys == redis.keys => return None,
-            None => (commands.len(), format!("{:?}", self.keys), format!("{:?}", redis.keys)),
+            None if self.keys == expected.keys => return None,
+            None => (commands.len(), format!("{:?}", self.keys), format!("{:?}", expected.keys)),
         };
-        let show = |command: &Words| String::from_utf8_lossy(&command.join(&b" | "[..])).into();
+        let show = |command: &Words| {
+            format!("{:.2000}", String::from_utf8_lossy(&command.join(&b" | "[..])))
+        };
         let shown: Vec<String> = commands[..count].iter().map(show).collect();
-        Some(format!("\n{}\nraftkv: {ours}\nredis:  {theirs}", shown.join("\n")))
+        Some(format!("\n{}\nfound:    {ours:.2000}\nexpected: {theirs:.2000}", shown.join("\n")))
     }
 }
 

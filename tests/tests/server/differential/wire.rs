@@ -41,7 +41,11 @@ impl fmt::Debug for Reply {
     }
 }
 
-pub(super) struct Connection(BufReader<TcpStream>);
+pub(super) struct Connection {
+    stream: BufReader<TcpStream>,
+    /// Otherwise, each command waits for the reply to the one before.
+    pub(super) is_pipelined: bool,
+}
 
 impl Connection {
     pub(super) fn open(address: SocketAddr, protocol: u8) -> Connection {
@@ -49,7 +53,7 @@ impl Connection {
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(LONG)).unwrap();
 
-        let mut connection = Connection(BufReader::new(stream));
+        let mut connection = Connection { stream: BufReader::new(stream), is_pipelined: true };
         assert_eq!(connection.call(words(&format!("HELLO {protocol}"))).error(), None);
         connection
     }
@@ -59,15 +63,18 @@ impl Connection {
     }
 
     pub(super) fn pipeline(&mut self, commands: &[Words]) -> Vec<Reply> {
+        if !self.is_pipelined && commands.len() > 1 {
+            return commands.iter().map(|command| self.call(command.clone())).collect();
+        }
         let mut out = Vec::new();
         commands.iter().for_each(|command| put_command(command, &mut out));
-        self.0.get_mut().write_all(&out).unwrap();
+        self.stream.get_mut().write_all(&out).unwrap();
         commands.iter().map(|_| self.reply()).collect()
     }
 
     fn reply(&mut self) -> Reply {
         let mut line = Vec::new();
-        self.0.read_until(b'\n', &mut line).unwrap();
+        self.stream.read_until(b'\n', &mut line).unwrap();
         let head = line.strip_suffix(b"\r\n").expect("a complete line").to_vec();
         let length = String::from_utf8_lossy(&head[1..]).parse::<usize>();
 
@@ -75,7 +82,7 @@ impl Connection {
         match (reply.head[0], length) {
             (b'$' | b'=', Ok(length)) => {
                 reply.body.resize(length + 2, 0);
-                self.0.read_exact(&mut reply.body).unwrap();
+                self.stream.read_exact(&mut reply.body).unwrap();
                 assert_eq!(reply.body.split_off(length), b"\r\n");
             }
             (b'*' | b'~', Ok(length)) => reply.items = (0..length).map(|_| self.reply()).collect(),

@@ -1,0 +1,166 @@
+//! Commands that are sent at once get the same replies, and leave the same keys, as if they were sent
+//! one by one. Sharing a commit must not change any answer.
+//!
+//! The server runs on a simulated cluster, whose clock only moves while a request is under way. No key
+//! expires that soon.
+
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::thread;
+
+use crossbeam::channel::{Sender, bounded, select, unbounded};
+use fastrand::Rng;
+use harness::cluster::Cluster;
+use harness::sim::ms;
+use kv::server::{Backend, RedisOptions, RedisServer, StoreInfo};
+use kv_db::command::VALUE_BYTES_MAX;
+use kv_db::service::KvService;
+use kv_db::{Cf, Condition, KvCallback, Op, Program, Request};
+use raftstore::StoreId;
+
+use super::grammar::Grammar;
+use super::wire::{Connection, Words, words};
+use super::{Outcome, compare, run};
+
+#[test]
+fn a_pipeline_answers_like_its_commands_one_by_one() {
+    check("$mixed", 40, 24);
+}
+
+#[test]
+fn so_it_does_in_a_store_that_is_full() {
+    check("$full", 40, 8);
+}
+
+#[test]
+fn so_it_does_with_replies_beyond_their_limit() {
+    check("$huge", 20, 4);
+}
+
+#[test]
+#[ignore = "long"]
+fn pipelines_behave_as_in_redis() {
+    for splits in [&[][..], &["b", "k", "q"]] {
+        compare(0, 40, splits, |grammar, rng, _| generate("$mixed", 40, grammar, rng));
+    }
+}
+
+/// Runs each seed with one or several regions, through a leader or a follower.
+fn check(rule: &str, steps: usize, seeds: u64) {
+    let seeds = match std::env::var("SCRIPT_SEEDS") {
+        Ok(count) => count.parse::<u64>().unwrap() * seeds / 24,
+        Err(_) => seeds,
+    };
+    let (grammar, mut requests) = (Grammar::new(), [0, 0]);
+    for seed in 0..seeds {
+        let mut cluster = Cluster::sim(3, seed);
+        cluster.ignore_history();
+        let (cf, key, value) = (Cf::Lock, "ballast".into(), "keeps a store full".into());
+        cluster.request(Op::Put { cf, key, value, condition: Condition::None, return_old: false });
+        if seed % 2 == 1 {
+            ["b", "k"].into_iter().for_each(|key| drop(cluster.must_split(key)));
+        }
+        let leader = cluster.wait_leader();
+        let store = if seed % 4 < 2 { leader } else { cluster.others(leader)[0] };
+
+        let commands = generate(rule, steps, &grammar, &mut Rng::with_seed(seed));
+        let [at_once, one_by_one] = [0, 1].map(|side| {
+            prepare(&mut cluster, rule);
+            let (outcome, count) = serve(&mut cluster, store, &commands, side == 0);
+            requests[side] += count;
+            assert!(outcome.is_definite, "seed {seed} has timed out");
+            outcome
+        });
+        if let Some(difference) = at_once.difference(&one_by_one, &commands) {
+            panic!("seed {seed}: {difference}");
+        }
+    }
+    let [shared, alone] = requests;
+    assert!(rule != "$mixed" || 3 * shared < 2 * alone, "{shared} requests for {alone} commands");
+}
+
+fn generate(rule: &str, steps: usize, grammar: &Grammar, rng: &mut Rng) -> Vec<Words> {
+    let text = Vec::from_iter((0..steps).map(|_| grammar.expand(rule, rng))).join("|");
+    text.replace("LARGE", &"large".repeat(14_000)).split('|').map(words).collect()
+}
+
+/// Writes the keys that a rule expects.
+fn prepare(cluster: &mut Cluster, rule: &str) {
+    let limit = |cluster: &mut Cluster, bytes| {
+        for store in cluster.stores() {
+            cluster.sim_mut().unwrap().limit_memory(store, bytes);
+        }
+        cluster.run_for(ms(300));
+    };
+    match rule {
+        "$full" => {
+            limit(cluster, None);
+            ["a", "b", "h", "p", "z"].into_iter().for_each(|key| cluster.must_put(key, "5"));
+            limit(cluster, Some(0));
+        }
+        "$huge" => cluster.must_put("huge", vec![b'h'; VALUE_BYTES_MAX]),
+        _ => {}
+    }
+}
+
+/// Sends the commands to a new server on this store. Also returns the number of its requests.
+fn serve(
+    cluster: &mut Cluster,
+    store: StoreId,
+    commands: &[Words],
+    is_pipelined: bool,
+) -> (Outcome, usize) {
+    let (bridge, calls) = unbounded();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut options = RedisOptions::default();
+    options.answer_timeout = harness::processes::LONG;
+    let server = RedisServer::new(listener, Arc::new(Bridge(bridge)), options).unwrap();
+    let (address, stopper) = (server.address(), server.stopper());
+    let server = thread::spawn(|| server.run());
+
+    let (commands, (running, finished)) = (commands.to_vec(), bounded::<()>(0));
+    let client = thread::spawn(move || {
+        let (mut connection, _running) = (Connection::open(address, 2), running);
+        connection.is_pipelined = is_pipelined;
+        run(&mut connection, &commands)
+    });
+
+    let mut count = 0;
+    while let Some((call, callback)) = select! {
+        recv(calls) -> call => call.ok(),
+        recv(finished) -> _ => None,
+    } {
+        let (done, answer) = KvCallback::pair();
+        let mut call = Some((call, done));
+        cluster.with_service(store, &mut |service| {
+            call.take().into_iter().for_each(|(call, done)| call(service, done));
+        });
+        callback.answer(cluster.wait_for("an answer", |_| answer.try_recv().ok()));
+        count += 1;
+    }
+
+    stopper.stop();
+    server.join().unwrap().unwrap();
+    (client.join().unwrap(), count)
+}
+
+type Call = Box<dyn FnOnce(&KvService, KvCallback) + Send>;
+
+/// Hands each request to the thread of the simulation.
+struct Bridge(Sender<(Call, KvCallback)>);
+
+impl Backend for Bridge {
+    fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
+        for (request, callback) in batch.drain(..) {
+            self.0.send((Box::new(|it, done| it.execute([(request, done)])), callback)).unwrap();
+        }
+    }
+
+    fn run_program(&self, program: Program, callback: KvCallback) {
+        self.0.send((Box::new(|it, done| it.run_program(program, done)), callback)).unwrap();
+    }
+
+    fn status(&self) -> StoreInfo {
+        StoreInfo::starting(1)
+    }
+}

@@ -8,11 +8,13 @@
 //! missed nothing. That takes one round.
 //!
 //! A read of a key that is locked twice in a row takes its turn like a write. A store that lags in
-//! a region reads it from the leader, but one that only applies late reads large values itself.
+//! a region reads it from the leader, and so does a follower that meets a lock. A store that only
+//! applies late reads large values itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId};
 
 use super::Router;
@@ -130,21 +132,29 @@ impl Router {
         let (leader, context) = (Arc::clone(&self.leader), Arc::clone(&self.context));
         task::start(async move {
             let ((region, version), request) = (part, Request::new(ops));
+            let here = || Reply::to(|done| leader.read_here(part, request.clone(), false, done));
             let status = context.host.status(region);
-            if !status.as_ref().is_some_and(|status| context.is_current(status, &request)) {
-                let body = encode_read(version, &request)?;
-                if !status
-                    .is_some_and(|it| context.is_late_for(&it, &request) && context.is_usable(&it))
-                {
-                    return context.ask(region, body, deadline).await;
+            let is_only_late =
+                |it: &RegionStatus| context.is_late_for(it, &request) && context.is_usable(it);
+
+            let local = match status {
+                Some(it) if context.is_current(&it, &request) => Some(here().await),
+                // Such a store reads large values itself.
+                Some(it) if is_only_late(&it) => {
+                    let body = if_short(&encode_read(version, &request)?);
+                    match context.ask(region, body, deadline).await {
+                        Err(Error::Refused(Refusal::Busy)) => Some(here().await),
+                        answer => return answer,
+                    }
                 }
-                // This store only applies late, so it reads large values itself.
-                match context.ask(region, if_short(&body), deadline).await {
-                    Err(Error::Refused(Refusal::Busy)) => {}
-                    answer => return answer,
+                _ => None,
+            };
+            match local {
+                None | Some(Err(Error::Refused(Refusal::NotLeader { .. }))) => {
+                    context.ask(region, encode_read(version, &request)?, deadline).await
                 }
+                Some(answer) => answer,
             }
-            Reply::to(|done| leader.read_here(part, request, false, done)).await
         })
     }
 

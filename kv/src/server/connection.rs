@@ -21,7 +21,7 @@ use bytes::{Bytes, BytesMut};
 use kv_db::command::pattern::STEPS_MAX;
 use kv_db::redis::arguments::Failure;
 use kv_db::redis::resp::{Decoded, Decoder, Output};
-use kv_db::redis::table::{self, Effect, InTransaction};
+use kv_db::redis::table::{self, Effect};
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
@@ -221,13 +221,8 @@ impl Connection {
                 left = left.saturating_sub(COMMAND_BYTES_MIN.max(bytes));
                 let Some(name) = args.first() else { continue };
                 let spec = table::find(name);
-                let queued = self.session.transaction.is_some()
-                    && spec.is_some_and(|s| s.in_transaction == InTransaction::Queued);
-                let effect = match spec {
-                    Some(spec) if !queued => spec.effect_in_pipeline(),
-                    _ => Effect::Local,
-                };
-                if self.batch.is_closed_to(effect, args.len(), bytes) {
+                let (effect, count, bytes) = self.session.demand(spec, args.len(), bytes);
+                if self.batch.is_closed_to(effect, count, bytes) {
                     self.held = Some(std::mem::take(args));
                     break;
                 }

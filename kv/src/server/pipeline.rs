@@ -8,13 +8,17 @@
 //! ```text
 //! SET a 1   PING   MULTI  GET a  INCR n  EXEC          what arrives
 //! ────┬───  ──┬─          ─────────┬─────────
-//! Answer(Ok)  Ready     Transaction(2) Answer Answer   steps
+//! Answer(Ok)  Ready     Transaction(Answer, Answer)    steps
 //!   Put                      Get  Add                  operations
 //! ```
 //!
 //! If a response reaches the size limit, the remaining commands move to the next request. If a
 //! request is rejected for lack of space, it is sent again in [`parts`], so that reads and deletes
 //! can still succeed.
+//!
+//! A request is atomic, so a transaction of plain commands that watches nothing joins it like one
+//! write. Such a request is never executed in part: if its response is too large, it has had no
+//! effect, and its commands are sent one by one.
 //!
 //! Some commands can't be combined. For instance, a range is never sent along with a write, or all
 //! replicas would have to execute it, and the write would have to lock all regions.
@@ -23,6 +27,8 @@
 //! and `SCAN` never share one with a write, and `FLUSHALL` has its own.
 
 mod parts;
+
+use std::vec::IntoIter;
 
 use bytes::Bytes;
 use kv_db::redis::arguments::Failure;
@@ -60,12 +66,51 @@ enum ReplyStep {
     /// The reply is already known.
     Ready(Bytes),
     /// Derived from the results of the next `ops` operations.
-    Answer { shape: Reply, ops: usize, is_write: bool },
+    Answer {
+        shape: Reply,
+        ops: usize,
+        is_write: bool,
+    },
     /// The response as it is, for `CALL`.
     Encoded,
-    /// A list of the next `steps` replies, preceded by results for `checks` watched keys. The client
-    /// gets these `names` if the transaction is executed.
-    Transaction { steps: usize, checks: usize, names: Box<Names> },
+    Transaction(Box<Transaction>),
+}
+
+/// Commands whose replies form one list. Wherever a batch is cut, this counts as one command.
+#[derive(Debug)]
+struct Transaction {
+    /// The operations that check the watched keys, and come before those of the steps.
+    checks: usize,
+    steps: Vec<ReplyStep>,
+    /// What the client gets if it is executed, unless no command can change them.
+    names: Option<Names>,
+}
+
+impl ReplyStep {
+    /// Returns the number of its operations.
+    fn ops(&self) -> usize {
+        match self {
+            ReplyStep::Answer { ops, .. } => *ops,
+            ReplyStep::Transaction(it) => it.checks + it.steps.iter().map(Self::ops).sum::<usize>(),
+            ReplyStep::Ready(_) | ReplyStep::Encoded => 0,
+        }
+    }
+
+    fn is_write(&self) -> bool {
+        match self {
+            ReplyStep::Answer { is_write, .. } => *is_write,
+            ReplyStep::Transaction(it) => it.steps.iter().any(Self::is_write),
+            ReplyStep::Ready(_) | ReplyStep::Encoded => false,
+        }
+    }
+
+    fn is_transaction(&self) -> bool {
+        matches!(self, ReplyStep::Transaction(_))
+    }
+
+    fn script(&self) -> Option<&Script> {
+        if let ReplyStep::Answer { shape, .. } = self { shape.script() } else { None }
+    }
 }
 
 /// The commands in a request.
@@ -81,6 +126,8 @@ pub(crate) struct Pipeline {
     has_writes: bool,
     has_ranges: bool,
     has_scripts: bool,
+    /// The steps that are being added belong to a transaction.
+    is_in_transaction: bool,
     /// The number of operations that return an entire value. A scan counts as
     /// [`VALUES_ALWAYS_FIT`], since it can fill a response on its own.
     values: usize,
@@ -95,11 +142,12 @@ pub(crate) struct Pipeline {
 pub(crate) struct Mark {
     ops: usize,
     steps: usize,
+    ready_bytes: usize,
 }
 
 impl Pipeline {
     pub(crate) fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        self.steps.is_empty() && !self.is_in_transaction
     }
 
     /// Returns the number of operations in the log entry, or 0 if the batch is read-only.
@@ -111,8 +159,8 @@ impl Pipeline {
         self.bytes + self.ready_bytes
     }
 
-    pub(crate) fn ready_bytes(&self) -> usize {
-        self.ready_bytes
+    pub(crate) fn ready_bytes_since(&self, mark: Mark) -> usize {
+        self.ready_bytes - mark.ready_bytes
     }
 
     pub(crate) fn has_ops(&self) -> bool {
@@ -138,7 +186,7 @@ impl Pipeline {
     }
 
     pub(crate) fn mark(&self) -> Mark {
-        Mark { ops: self.ops.len(), steps: self.steps.len() }
+        Mark { ops: self.ops.len(), steps: self.steps.len(), ready_bytes: self.ready_bytes }
     }
 
     pub(crate) fn go_back(&mut self, mark: Mark) {
@@ -216,20 +264,15 @@ impl Pipeline {
 
     /// Adds the batch's scripts to its [request](Pipeline::request).
     pub(crate) fn program(&self, request: Request) -> Program {
-        let (mut scripts, mut is_transaction) = (Vec::new(), false);
-        let mut at = 0;
-        for step in &self.steps {
-            match step {
-                ReplyStep::Transaction { checks, .. } => {
-                    is_transaction = true;
-                    at += checks;
-                }
-                ReplyStep::Answer { shape, ops, .. } => {
-                    scripts.extend(shape.script().map(|script| (at, script.clone())));
-                    at += ops;
-                }
-                ReplyStep::Ready(_) | ReplyStep::Encoded => {}
-            }
+        // A transaction with scripts is alone in its batch.
+        let (steps, mut at, is_transaction) = match &self.steps[..] {
+            [ReplyStep::Transaction(it)] => (&it.steps, it.checks, true),
+            _ => (&self.steps, 0, false),
+        };
+        let mut scripts = Vec::new();
+        for step in steps {
+            scripts.extend(step.script().map(|script| (at, script.clone())));
+            at += step.ops();
         }
         Program::new(request.ops, scripts, is_transaction)
     }
@@ -279,31 +322,24 @@ impl Pipeline {
     /// end, pass the return value to [`Pipeline::end_transaction`].
     pub(crate) fn begin_transaction(&mut self, watched: Vec<Watched>) -> Mark {
         let begin = self.mark();
-        self.steps.push(ReplyStep::Transaction {
-            steps: 0,
-            checks: 2 * watched.len(),
-            names: Box::default(),
-        });
         self.has_writes |= !watched.is_empty();
         for Watched { key, value, expires, token } in watched {
             self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
             self.ops.push(Op::unwritten(key, token));
         }
+        self.is_in_transaction = true;
         begin
     }
 
-    pub(crate) fn end_transaction(&mut self, begin: Mark, new_names: Names) {
-        let (count, end) = (self.steps.len() - begin.steps - 1, self.ops.len());
-        let Some(ReplyStep::Transaction { steps, checks, names }) = self.steps.get_mut(begin.steps)
-        else {
-            return;
-        };
-        *steps = count;
-        **names = new_names;
-        for (at, op) in self.ops.iter_mut().enumerate().skip(begin.ops).take(*checks) {
+    pub(crate) fn end_transaction(&mut self, begin: Mark, names: Option<Names>) {
+        let (steps, end) = (self.steps.split_off(begin.steps), self.ops.len());
+        let checks = end - begin.ops - steps.iter().map(ReplyStep::ops).sum::<usize>();
+        for (at, op) in self.ops.iter_mut().enumerate().skip(begin.ops).take(checks) {
             op.set_dependent((end - at - 1) as u32);
         }
+        self.steps.push(ReplyStep::Transaction(Box::new(Transaction { checks, steps, names })));
+        self.is_in_transaction = false;
     }
 
     /// Returns the request for the store, but keeps what we need for the reply.
@@ -314,18 +350,16 @@ impl Pipeline {
 
         let session = self.session.take();
         let is_whole = session.is_some()
-            || matches!(
-                self.steps.first(),
-                Some(ReplyStep::Transaction { .. } | ReplyStep::Encoded)
-            );
+            || matches!(self.steps[..], [ReplyStep::Transaction(_) | ReplyStep::Encoded]);
         let may_be_full = !is_whole && self.values > VALUES_ALWAYS_FIT;
         let may_be_refused = !is_whole && self.has_writes && self.steps.len() > 1;
         let ops = match may_be_full || may_be_refused {
             true => self.ops.clone(),
             false => std::mem::take(&mut self.ops),
         };
-        let mut request =
-            Request { ops, session, time: 0, partial: may_be_full && self.has_writes };
+        let partial =
+            may_be_full && self.has_writes && !self.steps.iter().any(ReplyStep::is_transaction);
+        let mut request = Request { ops, session, time: 0, partial };
         // Outside of a transaction, a range doesn't have to be read at one moment.
         if self.has_ranges && !is_whole && !self.has_writes {
             request.allow_survey();
@@ -340,18 +374,19 @@ impl Pipeline {
             return self.sift(answer, to);
         }
 
-        let left = match answer {
-            Ok(response) => self.write(response, to),
-            Err(why) if self.may_succeed_in_parts(&why) => return self.divide(why, to),
-            Err(error) => {
-                self.write_error(&error, to);
-                None
+        match answer {
+            Ok(response) if is_undone(&response.results) && self.has_parts() => {
+                return self.go_one_by_one();
             }
-        };
-        if let Some((step, op)) = left {
-            self.steps.drain(..step);
-            self.ops.drain(..op);
-            return true;
+            Ok(response) => {
+                if let Some((step, op)) = self.write(response, to) {
+                    self.steps.drain(..step);
+                    self.ops.drain(..op);
+                    return true;
+                }
+            }
+            Err(why) if self.may_succeed_in_parts(&why) => return self.divide(why, to),
+            Err(error) => self.write_error(&error, to),
         }
         self.next_part()
     }
@@ -359,65 +394,58 @@ impl Pipeline {
     /// Writes as many replies as it can. If the response was incomplete, returns the step and
     /// operation where to continue.
     fn write(&self, response: Response, to: &mut ReplyContext<'_>) -> Option<(usize, usize)> {
-        let mut results = response.results.into_iter();
-        let mut within_transaction = 0;
-        let mut left_out = 0;
-        let mut done = 0;
-        for (i, step) in self.steps.iter().enumerate() {
-            if left_out > 0 {
-                left_out -= 1;
-                if let ReplyStep::Answer { ops, .. } = step {
-                    results.by_ref().take(*ops).for_each(drop);
-                    done += ops;
-                }
-                continue;
+        let (mut results, mut done) = (response.results.into_iter(), 0);
+        for (at, step) in self.steps.iter().enumerate() {
+            let ops = step.ops();
+            let own = results.as_slice().get(..ops).unwrap_or_default();
+            if done > 0 && self.can_be_split_at(done, own) {
+                return Some((at, done));
             }
-            match step {
-                ReplyStep::Ready(answer) => to.output.raw(answer),
-                ReplyStep::Transaction { steps, checks, names } => {
-                    // A transaction is alone in its batch.
-                    if let Some(why) = self.why_aborted(results.as_slice()) {
-                        to.output.writer(to.version).error(&why);
-                        return None;
-                    }
-
-                    done += checks;
-                    let failed =
-                        results.by_ref().take(*checks).filter(|r| *r != OpResult::Exists(true));
-                    if failed.count() > 0 {
-                        to.output.writer(to.version).no_list();
-                        left_out = *steps;
-                        continue;
-                    }
-                    to.names.clone_from(names);
-                    to.output.writer(to.version).list(*steps);
-                    within_transaction = *steps + 1;
-                }
-                ReplyStep::Encoded => {
-                    let response = Response { results: results.by_ref().collect() };
-                    to.output.writer(to.version).string(&crate::answer::encode(&Ok(response)));
-                }
-                ReplyStep::Answer { shape, ops, .. } => {
-                    let own = results.as_slice().get(..*ops).unwrap_or_default();
-                    if done > 0 && within_transaction == 0 && self.can_be_split_at(done, own) {
-                        return Some((i, done));
-                    }
-                    let mut own = results.by_ref().take(*ops);
-                    replies::write(shape, &mut own, to);
-                    own.for_each(drop);
-                    done += ops;
-                }
-            }
-            within_transaction = within_transaction.saturating_sub(1);
+            self.write_step(step, &mut results, to);
+            done += ops;
         }
         None
+    }
+
+    fn write_step(
+        &self,
+        step: &ReplyStep,
+        results: &mut IntoIter<OpResult>,
+        to: &mut ReplyContext<'_>,
+    ) {
+        match step {
+            ReplyStep::Ready(answer) => to.output.raw(answer),
+            ReplyStep::Encoded => {
+                let response = Response { results: results.collect() };
+                to.output.writer(to.version).string(&crate::answer::encode(&Ok(response)));
+            }
+            ReplyStep::Answer { shape, ops, .. } => {
+                let mut own = results.take(*ops);
+                replies::write(shape, &mut own, to);
+                own.for_each(drop);
+            }
+            ReplyStep::Transaction(transaction) => {
+                let Transaction { checks, steps, names } = &**transaction;
+                let own = &results.as_slice()[..step.ops().min(results.len())];
+                if let Some(why) = self.why_aborted(own) {
+                    to.output.writer(to.version).error(&why);
+                } else if own.iter().take(*checks).any(|it| *it != OpResult::Exists(true)) {
+                    to.output.writer(to.version).no_list();
+                } else {
+                    names.iter().for_each(|names| to.names.clone_from(names));
+                    to.output.writer(to.version).list(steps.len());
+                    results.take(*checks).for_each(drop);
+                    return steps.iter().for_each(|step| self.write_step(step, results, to));
+                }
+                results.take(step.ops()).for_each(drop);
+            }
+        }
     }
 
     /// Returns the error for a transaction that has exceeded a limit, and has had no effect.
     fn why_aborted(&self, results: &[OpResult]) -> Option<String> {
         let why = results.iter().find_map(OpResult::exceeded)?;
-        let is_undone = !self.has_writes || results.iter().all(|it| it.exceeded().is_some());
-        is_undone.then(|| match why {
+        (!self.has_writes || is_undone(results)).then(|| match why {
             OpError::ResponseTooLarge if self.has_scripts => SCRIPTS_AT_LIMIT.to_owned(),
             OpError::ResponseTooLarge => REPLIES_TOO_LARGE.to_owned(),
             why => format!("ERR {why}"),
@@ -431,26 +459,26 @@ impl Pipeline {
     }
 
     fn write_error(&self, error: &Error, to: &mut ReplyContext<'_>) {
-        let mut steps = self.steps.iter();
-        while let Some(step) = steps.next() {
+        for step in &self.steps {
             match step {
                 ReplyStep::Ready(answer) => to.output.raw(answer),
                 ReplyStep::Answer { shape: Reply::Watch { .. }, .. } => to.fail_watch(error),
-                ReplyStep::Answer { is_write, .. } => to.error(error, *is_write),
+                ReplyStep::Answer { .. } | ReplyStep::Transaction(_) => {
+                    to.error(error, step.is_write())
+                }
                 ReplyStep::Encoded => {
                     let answer = crate::answer::encode(&Err(error.clone()));
                     to.output.writer(to.version).string(&answer);
                 }
-                ReplyStep::Transaction { steps: count, .. } => {
-                    let within = steps.by_ref().take(*count);
-                    let writes =
-                        |s: &ReplyStep| matches!(s, ReplyStep::Answer { is_write: true, .. });
-                    let is_write = within.filter(|s| writes(s)).count() > 0;
-                    to.error(error, is_write);
-                }
             }
         }
     }
+}
+
+/// Returns whether a request has had no effect, since it has exceeded a limit from its start or as a
+/// whole.
+fn is_undone(results: &[OpResult]) -> bool {
+    !results.is_empty() && results.iter().all(|it| it.exceeded().is_some())
 }
 
 pub(crate) const SCRIPTS_AT_LIMIT: &str = "ERR the transaction's replies are too large, or it has reached a \

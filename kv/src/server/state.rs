@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kv_db::redis::resp::Version;
-use kv_db::redis::table::{ClientCommand, Handler, Spec};
+use kv_db::redis::table::{ClientCommand, Effect, Handler, InTransaction, Spec};
 use raftstore::rate_limit::RateLimit;
 
 use crate::server::backup::{Backups, Extent};
@@ -86,6 +86,11 @@ impl Transaction {
     pub(crate) fn held_bytes(&self) -> usize {
         self.args_bytes + self.queued.capacity() * size_of::<(&Spec, Vec<Bytes>)>()
     }
+
+    /// Returns whether its commands only read and write the keys that they name.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.queued.iter().all(|(spec, _)| matches!(spec.run, Handler::Keys(_)) && spec.keys.0 > 0)
+    }
 }
 
 impl ClientState {
@@ -128,6 +133,25 @@ impl ClientState {
         let is_watch =
             spec.is_some_and(|it| matches!(it.run, Handler::Client(ClientCommand::Watch)));
         self.watches.unconfirmed += u64::from(is_watch);
+    }
+
+    /// Returns how a command of this many arguments and bytes combines with others, and the size of
+    /// what it adds to a batch.
+    #[inline]
+    pub(crate) fn demand(
+        &self,
+        spec: Option<&Spec>,
+        args: usize,
+        bytes: usize,
+    ) -> (Effect, usize, usize) {
+        let Some(spec) = spec else { return (Effect::Local, args, bytes) };
+        match &self.transaction {
+            Some(_) if spec.in_transaction == InTransaction::Queued => (Effect::Local, args, bytes),
+            Some(it) if spec.name == "exec" && self.watches.keys.is_empty() && it.is_plain() => {
+                (Effect::Write, it.queued.iter().map(|(_, args)| args.len()).sum(), it.bytes)
+            }
+            _ => (spec.effect_in_pipeline(), args, bytes),
+        }
     }
 
     /// A command was invalid, so any open transaction can no longer be executed.

@@ -50,13 +50,14 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
         return Ok(());
     }
     let begin = ctx.batch.begin_transaction(watches.keys);
-    let names = ctx.session.names.clone();
+    let names = (!transaction.is_plain()).then(|| ctx.session.names.clone());
     let fits = transaction.queued.iter().all(|(spec, args)| {
         ctx.carry_out(spec, args);
-        ctx.batch.ready_bytes() <= limits::TRANSACTION_ANSWER_BYTES_MAX
+        ctx.batch.ready_bytes_since(begin) <= limits::TRANSACTION_ANSWER_BYTES_MAX
     });
     // The new names have to wait until the store has executed the transaction.
-    ctx.batch.end_transaction(begin, std::mem::replace(&mut ctx.session.names, names));
+    let new_names = names.map(|names| std::mem::replace(&mut ctx.session.names, names));
+    ctx.batch.end_transaction(begin, new_names);
 
     if !fits {
         return Err(Failure::new(REPLIES_TOO_LARGE));

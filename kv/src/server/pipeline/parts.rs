@@ -54,8 +54,8 @@ impl Pipeline {
     }
 
     /// Returns whether the batch can be split into smaller requests.
-    fn has_parts(&self) -> bool {
-        let commands = self.steps.iter().filter(|step| matches!(step, ReplyStep::Answer { .. }));
+    pub(super) fn has_parts(&self) -> bool {
+        let commands = self.steps.iter().filter(|step| step.ops() > 0);
         self.has_writes && !self.ops.is_empty() && commands.count() > 1
     }
 
@@ -138,7 +138,7 @@ impl Pipeline {
         true
     }
 
-    fn go_one_by_one(&mut self) -> bool {
+    pub(super) fn go_one_by_one(&mut self) -> bool {
         let mut later = self.take_commands();
         later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
         self.parts = Some(Box::new(Parts { stage: Stage::OneByOne, later }));
@@ -147,9 +147,9 @@ impl Pipeline {
 
     fn take_commands(&mut self) -> VecDeque<Command> {
         let mut ops = self.ops.drain(..);
-        let command = |step| {
-            let count = if let ReplyStep::Answer { ops, .. } = step { ops } else { 0 };
-            (step, ops.by_ref().take(count).collect())
+        let command = |step: ReplyStep| {
+            let own = ops.by_ref().take(step.ops()).collect();
+            (step, own)
         };
         self.steps.drain(..).map(command).collect()
     }
@@ -173,7 +173,7 @@ fn lacks_memory(why: &Error) -> bool {
 }
 
 fn is_write((step, _): &Command) -> bool {
-    matches!(step, ReplyStep::Answer { is_write: true, .. })
+    step.is_write()
 }
 
 /// Returns a read of the value that an operation replaces, if the leader's rule depends on that.

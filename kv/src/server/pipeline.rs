@@ -323,10 +323,9 @@ impl Pipeline {
     pub(crate) fn begin_transaction(&mut self, watched: Vec<Watched>) -> Mark {
         let begin = self.mark();
         self.has_writes |= !watched.is_empty();
-        for Watched { key, value, expires, token } in watched {
-            self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.ops.push(Op::Check { key: key.clone(), value, expires, dependent: 0 });
-            self.ops.push(Op::unwritten(key, token));
+        for Watched { key, token, has_existed } in watched {
+            self.ops.extend(Op::unchanged(&key, token, has_existed));
+            self.bytes += key.len();
         }
         self.is_in_transaction = true;
         begin

@@ -60,17 +60,15 @@ pub(crate) struct Watches {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Watched {
     pub(crate) key: Bytes,
-    pub(crate) value: Option<Bytes>,
-    /// See [`crate::Op::ExpiresAt`].
-    pub(crate) expires: i64,
-    /// Tells whether it was written (`watches`), whereas the rest tells whether it has
+    /// Tells whether it was written (`watches`), whereas the flag tells whether it has
     /// expired or was flushed.
     pub(crate) token: i64,
+    pub(crate) has_existed: bool,
 }
 
 impl Watched {
     pub(crate) fn bytes(&self) -> usize {
-        128 + self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+        128 + self.key.len()
     }
 }
 
@@ -113,7 +111,7 @@ pub(crate) enum Reply {
     Script(Box<(Sha, Script)>),
     /// Already encoded, for a [`Script::command`].
     Computed(Box<Script>),
-    /// `OK`, and remembers the values, expiry times and tokens.
+    /// `OK`, and remembers which keys exist, and their tokens.
     Watch {
         keys: Vec<Bytes>,
     },
@@ -199,22 +197,15 @@ fn watch(keys: &[Bytes], mut results: impl Iterator<Item = OpResult>, to: &mut R
     let before = to.watches.keys.len();
     let mut found = || {
         for key in keys {
-            let (value, expires, token) = match [(); 3].map(|()| results.next()) {
-                [
-                    Some(OpResult::Value(value)),
-                    Some(OpResult::Integer(at)),
-                    Some(OpResult::Integer(token)),
-                ] => (value, at, token),
-                [Some(OpResult::Failed(e)), ..] | [.., Some(OpResult::Failed(e))] => {
-                    return Err(format!("ERR {e}"));
-                }
+            let (has_existed, token) = match [(); 2].map(|()| results.next()) {
+                [Some(OpResult::Exists(exists)), Some(OpResult::Integer(token))] => (exists, token),
                 _ => return Err(MISMATCH.to_owned()),
             };
-            to.watches.keys.push(Watched { key: key.clone(), value, expires, token });
+            to.watches.keys.push(Watched { key: key.clone(), token, has_existed });
         }
         if to.watches.keys.iter().map(Watched::bytes).sum::<usize>() > limits::WATCHED_BYTES_MAX {
             let max = limits::WATCHED_BYTES_MAX;
-            return Err(format!("ERR watched keys and values have more than {max} bytes"));
+            return Err(format!("ERR watched keys have more than {max} bytes"));
         }
         Ok(())
     };

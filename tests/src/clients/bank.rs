@@ -21,6 +21,8 @@ enum Asked {
     Survey,
     /// Of the account at this position.
     Watch(usize),
+    /// Of that account, after the `WATCH`.
+    Read(usize, i64),
     /// A transfer that depends on that, and reads the account first.
     Guarded(usize),
 }
@@ -30,14 +32,14 @@ pub(crate) struct BankClient {
     asked: Asked,
     /// As of the last audit or `WATCH`.
     seen: Vec<Option<Bytes>>,
-    /// The account that the last request has watched, and its token.
-    watched: Option<(usize, i64)>,
+    /// The next step of a transfer with `WATCH`.
+    due: Option<(Asked, Vec<Op>)>,
 }
 
 impl BankClient {
     pub(crate) fn new(seed: u64) -> BankClient {
         let rng = fastrand::Rng::with_seed(seed);
-        BankClient { rng, asked: Asked::Transfer, seen: vec![None; ACCOUNTS.len()], watched: None }
+        BankClient { rng, asked: Asked::Transfer, seen: vec![None; ACCOUNTS.len()], due: None }
     }
 
     pub(crate) fn audit() -> Request {
@@ -69,17 +71,17 @@ impl BankClient {
     fn watch(&mut self, account: usize) -> Vec<Op> {
         let token = self.rng.i64(..);
         let watch = |account: usize| {
-            let key = Bytes::from(ACCOUNTS[account]);
-            let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
-            [Op::get(key.clone()), expiry, Op::Watch { key, token }]
+            [Op::exists(ACCOUNTS[account]), Op::Watch { key: ACCOUNTS[account].into(), token }]
         };
         [account, self.account()].into_iter().flat_map(watch).collect()
     }
 
     fn guarded_transfer(&mut self, account: usize, token: i64) -> Vec<Op> {
-        let mut check = Op::unwritten(ACCOUNTS[account], token);
-        check.set_dependent(3);
-        [vec![check, Op::get(ACCOUNTS[account])], self.transfer()].concat()
+        let key = Bytes::from(ACCOUNTS[account]);
+        let checks = Op::unchanged(&key, token, self.seen[account].is_some());
+        let mut ops = Vec::from_iter(checks.chain([Op::get(key)]).chain(self.transfer()));
+        ops.iter_mut().rev().zip(0..).for_each(|(op, following)| op.set_dependent(following));
+        ops
     }
 
     /// Lists the accounts from one end or the other, reads one, and counts them.
@@ -111,10 +113,8 @@ impl BankClient {
 
 impl TestClient for BankClient {
     fn next(&mut self) -> Option<Request> {
-        let (asked, ops) = match (self.watched.take(), self.rng.u8(..12)) {
-            (Some((account, token)), _) => {
-                (Asked::Guarded(account), self.guarded_transfer(account, token))
-            }
+        let (asked, ops) = match (self.due.take(), self.rng.u8(..12)) {
+            (Some(step), _) => step,
             (_, 0..4) => (Asked::Transfer, self.transfer()),
             (_, 4 | 5) => (Asked::Transfer, self.watched_transfer()),
             // Its results show the sum while it holds the locks.
@@ -148,14 +148,14 @@ impl TestClient for BankClient {
                 }
             }
             (Asked::Survey, results) => self.check_survey(results)?,
-            (
-                Asked::Watch(account),
-                [OpResult::Value(balance), _, OpResult::Integer(token), ..],
-            ) => {
-                self.seen[account].clone_from(balance);
-                self.watched = Some((account, *token));
+            (Asked::Watch(account), [_, OpResult::Integer(token), ..]) => {
+                self.due = Some((Asked::Read(account, *token), vec![Op::get(ACCOUNTS[account])]));
             }
-            (Asked::Guarded(account), [OpResult::Exists(true), OpResult::Value(balance), ..])
+            (Asked::Read(account, token), [OpResult::Value(balance)]) => {
+                self.seen[account].clone_from(balance);
+                self.due = Some((Asked::Guarded(account), self.guarded_transfer(account, token)));
+            }
+            (Asked::Guarded(account), [.., OpResult::Value(balance), _, _])
                 if *balance != self.seen[account] =>
             {
                 return Err(format!("a watch has missed a write to {}", ACCOUNTS[account]));

@@ -185,10 +185,7 @@ fn overload_makes_requests_wait_for_longer_than_their_timeout() {
 }
 
 fn watch(keys: &[&'static str], token: i64) -> Request {
-    let ops = |&key: &&'static str| {
-        let expiry = Op::ExpiresAt { key: key.into(), remaining: false };
-        [Op::get(key), expiry, Op::Watch { key: key.into(), token }]
-    };
+    let ops = |&key: &&'static str| [Op::exists(key), Op::Watch { key: key.into(), token }];
     Request::new(keys.iter().flat_map(ops).collect())
 }
 

@@ -14,7 +14,7 @@ pub const TRANSACTION_ANSWER_BYTES_MAX: usize = VALUE_BYTES_MAX + (1 << 20);
 
 pub const WATCHED_MAX: usize = 1024;
 
-/// `EXEC` sends watched keys and their values as part of its request.
+/// `EXEC` sends each watched key up to twice as part of its request.
 pub const WATCHED_BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
 /// For the source of a script. Compiling it can't be interrupted.

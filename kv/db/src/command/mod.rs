@@ -69,6 +69,10 @@ pub const OPS_MAX: usize = 128 << 10;
 /// fits, and so does [`Op::Get`].
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
+/// The first cluster version in which a [`Program`](crate::Program) may watch a key without its value,
+/// or have plain commands outside of a transaction, and a request may have an [`Op::Patch`].
+pub(crate) const PIPELINE_VERSION: u32 = 14;
+
 /// Responses and replies share larger values with the state. Copying is cheaper for smaller ones.
 pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 
@@ -289,6 +293,17 @@ impl Op {
     pub fn unwritten(key: impl Into<Bytes>, token: i64) -> Op {
         let token = Some(Bytes::copy_from_slice(&token.to_be_bytes()));
         Op::Unwritten { key: key.into(), token, dependent: 0 }
+    }
+
+    /// Like [`Op::unwritten`], and also checks that the key hasn't vanished if it `has_existed`. Only
+    /// its expiry and [`Op::DeleteAll`] leave its token.
+    pub fn unchanged(
+        key: &Bytes,
+        token: i64,
+        has_existed: bool,
+    ) -> impl Iterator<Item = Op> + use<> {
+        let exists = Op::Differs { key: key.clone(), value: None, dependent: 0 };
+        std::iter::once(Op::unwritten(key.clone(), token)).chain(has_existed.then_some(exists))
     }
 }
 
@@ -606,17 +621,10 @@ impl Request {
         self.is_read_only() && self.ops.iter().any(Op::is_range)
     }
 
-    /// Returns whether this is a `WATCH`: it only reads each key, and then gives it a token.
+    /// Returns whether this is a `WATCH`: it only looks for each key, and then gives it a token.
     pub(crate) fn is_watch(&self) -> bool {
-        let is_of_key = |ops: &[Op]| match ops {
-            [
-                Op::Get { key, .. },
-                Op::ExpiresAt { key: second, .. },
-                Op::Watch { key: third, .. },
-            ] => key == second && key == third,
-            _ => false,
-        };
-        self.session.is_none() && self.ops.chunks(3).all(is_of_key)
+        let is_of_key = |ops: &[Op]| matches!(ops, [Op::Exists { key, .. }, Op::Watch { key: same, .. }] if key == same);
+        self.session.is_none() && self.ops.chunks(2).all(is_of_key)
     }
 
     /// Returns whether the request may be slow and needs a separate thread. Ranges may contain any

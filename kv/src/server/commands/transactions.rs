@@ -78,8 +78,8 @@ pub(super) fn exec(ctx: &mut Context<'_>, _: &[Bytes]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `WATCH key ...` remembers the current values and tokens, and `EXEC` compares
-/// them. A key that is already watched keeps what was remembered first.
+/// `WATCH key ...` remembers which keys exist and their tokens, and `EXEC` compares
+/// that. A key that is already watched keeps what was remembered first.
 pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> {
     if ctx.session.transaction.is_some() {
         return Err(Failure::new("ERR WATCH inside MULTI is not allowed"));
@@ -100,13 +100,10 @@ pub(super) fn watch(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure
     }
     // Copy the keys, or they would keep the entire input buffer in memory.
     let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-    let ops: Vec<Op> = keys
-        .iter()
-        .flat_map(|key| {
-            let expiry = Op::ExpiresAt { key: key.clone(), remaining: false };
-            [Op::get(key.clone()), expiry, Op::Watch { key: key.clone(), token: fastrand::i64(..) }]
-        })
-        .collect();
+    let watch = |key: &Bytes| {
+        [Op::exists(key.clone()), Op::Watch { key: key.clone(), token: fastrand::i64(..) }]
+    };
+    let ops: Vec<Op> = keys.iter().flat_map(watch).collect();
     ctx.batch.answer(Reply::Watch { keys }, ops);
     Ok(())
 }

@@ -152,7 +152,8 @@ fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     assert_eq!(client.ask("MULTI").text(), "OK");
     told.note("EXEC", client.ask("EXEC"), "EXECABORT Transaction discarded because an earlier");
     assert_eq!(client.ask("WATCH word").text(), "OK");
-    told.note("WATCH large", client.ask("WATCH large"), "ERR watched keys and values have more");
+    let long = (0..65).fold("WATCH".to_owned(), |line, key| format!("{line} {key:065000}"));
+    told.note("WATCH of long keys", client.ask(&long), "ERR watched keys have more");
     assert_eq!(client.ask("MULTI").text(), "OK");
     told.note("MULTI", client.ask("MULTI"), "ERR MULTI calls can not be nested");
     told.note("WATCH k", client.ask("WATCH k"), "ERR WATCH inside MULTI is not allowed");

@@ -48,6 +48,9 @@ use crate::server::script_cache::Sha;
 /// We don't add any more commands to a batch of this size.
 const BYTES_MAX: usize = 1 << 20;
 
+/// Nor any that would take its log entry beyond this, where the store starts to write on a copy.
+const LOGGED_OPS_MAX: usize = limits::OPS_SHORT;
+
 /// Nor any more scripts to a batch with this many.
 const SCRIPTS_MAX: usize = 128;
 
@@ -172,9 +175,10 @@ impl Pipeline {
         if self.is_empty() {
             return false;
         }
+        let is_logged = effect == Effect::Write || (self.has_writes && effect != Effect::Local);
         let full = self.held_bytes() + bytes > BYTES_MAX
             // A command never has more operations than arguments.
-            || self.ops.len() + args > OPS_MAX;
+            || self.ops.len() + args > if is_logged { LOGGED_OPS_MAX } else { OPS_MAX };
         full || match effect {
             Effect::Local => false,
             Effect::Read => self.has_scripts,

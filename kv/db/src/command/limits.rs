@@ -12,6 +12,9 @@ pub use crate::command::{KEY_BYTES_MAX, OPS_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_
 /// possible `ECHO` must fit.
 pub const TRANSACTION_ANSWER_BYTES_MAX: usize = VALUE_BYTES_MAX + (1 << 20);
 
+/// A request of this many operations takes about a millisecond.
+pub const OPS_SHORT: usize = 1000;
+
 pub const WATCHED_MAX: usize = 1024;
 
 /// `EXEC` sends each watched key up to twice as part of its request.

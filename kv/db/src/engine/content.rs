@@ -78,11 +78,14 @@ impl Content {
         self.others_lens[cf as usize] + self.current_data.tree(cf).stats().len
     }
 
-    /// Speeds up the next reads and writes of these keys of the default column family.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = (RegionId, &'a [u8])>) {
-        if self.pair_count(Cf::Default) >= PREFETCH_KEYS_MIN {
-            let keys = keys.map(|(region, key)| (self.data(region).tree(Cf::Default), key));
-            Tree::prefetch(&keys.collect::<Vec<_>>());
+    /// Speeds up the next reads and writes of these keys of the default column family. Each of those
+    /// also looks for the key's deadline.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = (RegionId, &'a [u8])> + Clone) {
+        for cf in [Cf::Default, Cf::Expiry] {
+            if self.pair_count(cf) >= PREFETCH_KEYS_MIN {
+                let keys = keys.clone().map(|(region, key)| (self.data(region).tree(cf), key));
+                Tree::prefetch(&keys.collect::<Vec<_>>());
+            }
         }
     }
 

@@ -10,7 +10,7 @@ use raftstore::{Region, StoreChange};
 use super::expiry::{Deadline, delete_expired, expire, set_deadline};
 use super::{ReadBudget, is_expired, own, share};
 use crate::command::step::{Lock, Skips};
-use crate::command::{Cf, Condition, Op, OpError, OpResult, VALUE_BYTES_MAX};
+use crate::command::{Cf, Condition, Expiry, Op, OpError, OpResult, VALUE_BYTES_MAX};
 use crate::engine::rows::watches;
 use crate::engine::{Read, WriteBatch};
 
@@ -96,21 +96,19 @@ fn dispatch(
 ) -> OpResult {
     match *op {
         Op::Put { cf, key, value, condition, return_old } => {
-            put(to, cf, key, value, condition, return_old && wanted)
+            put(to, (cf, key), value, condition, return_old && wanted, |to| persist(to, cf, key))
         }
         Op::PutExpiring { key, value, condition, expected, expiry, return_old } => {
-            let return_old = return_old && wanted;
-            let current = to.get(Cf::Default, key);
-            if expected.is_some_and(|expected| current.as_deref() != Some(expected)) {
-                let old = current.as_deref().filter(|_| return_old).map(own);
+            let (cf, return_old) = (Cf::Default, return_old && wanted);
+            if expected.is_some_and(|expected| to.get(cf, key).as_deref() != Some(expected)) {
+                let old = to.get(cf, key).as_deref().filter(|_| return_old).map(own);
                 return OpResult::Put { written: false, old };
             }
-            let before = Deadline::of(to.data(), key);
-            let result = put(to, Cf::Default, key, value, condition, return_old);
-            if matches!(result, OpResult::Put { written: true, .. }) {
+            put(to, (cf, key), value, condition, return_old, |to| {
+                let before =
+                    (expiry == Expiry::Keep).then(|| Deadline::of(to.data(), key)).flatten();
                 set_deadline(to, key, Deadline::after(expiry, before, to, reads.region));
-            }
-            result
+            })
         }
         Op::Expire { key, expiry, condition, order } => {
             OpResult::Exists(expire(to, reads.region, key, expiry, condition, order))
@@ -174,7 +172,10 @@ fn compare_and_set(
         return OpResult::Swapped { swapped: false, current };
     }
     match new {
-        Some(value) => drop(put(to, cf, key, value, Condition::None, false)),
+        Some(value) => {
+            to.put(cf, key, value);
+            persist(to, cf, key);
+        }
         None => drop(to.delete(cf, key)),
     }
     OpResult::Swapped { swapped: true, current: None }
@@ -201,14 +202,14 @@ pub(crate) fn change_stores(
     }
 }
 
-/// Writes a value that doesn't expire, provided that the condition is met.
+/// Writes a value and then sets its deadline, provided that the condition is met.
 fn put(
     to: &mut WriteBatch<'_>,
-    cf: Cf,
-    key: &[u8],
+    (cf, key): (Cf, &[u8]),
     value: &[u8],
     condition: Condition,
     return_old: bool,
+    set_deadline: impl FnOnce(&mut WriteBatch<'_>),
 ) -> OpResult {
     let old = if return_old { owned(to, cf, key) } else { None };
     let written = match condition {
@@ -218,11 +219,15 @@ fn put(
     };
     if written {
         to.put(cf, key, value);
-    }
-    if written && cf == Cf::Default {
-        to.set_expiry(key, None);
+        set_deadline(to);
     }
     OpResult::Put { written, old }
+}
+
+fn persist(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8]) {
+    if cf == Cf::Default {
+        to.set_expiry(key, None);
+    }
 }
 
 fn add(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8], delta: i64) -> Result<i64, OpError> {

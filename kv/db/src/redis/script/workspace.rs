@@ -62,7 +62,7 @@ type Writes = BTreeMap<Bytes, bool>;
 /// What [`Workspace::roll_back`] returns to.
 pub(crate) struct Mark {
     data: Savepoint,
-    writes: Writes,
+    undo: usize,
 }
 
 pub(crate) struct Workspace<'a, 'b> {
@@ -88,6 +88,8 @@ pub(crate) struct Usage {
     /// All keys but those that it has only overwritten.
     pub(crate) reads: BTreeSet<Bytes>,
     writes: Writes,
+    /// Each change of `writes`, with what it had for the key before.
+    undo: Vec<(Bytes, Option<bool>)>,
     key_bytes: usize,
     /// The size of the copy before it began.
     bytes_before: u64,
@@ -239,11 +241,15 @@ impl<'a, 'b> Workspace<'a, 'b> {
     }
 
     fn note_write(&mut self, key: &Bytes, has_value: bool) {
-        let Usage { writes, key_bytes, reads, .. } = &mut self.usage;
-        if !writes.contains_key(key) && !reads.contains(key) {
+        let Usage { writes, undo, key_bytes, reads, .. } = &mut self.usage;
+        let before = writes.get(key).copied();
+        if before.is_none() && !reads.contains(key) {
             *key_bytes += key.len();
         }
-        *writes.entry(key.clone()).or_default() |= has_value;
+        if before < Some(has_value) {
+            writes.insert(key.clone(), has_value);
+            undo.push((key.clone(), before));
+        }
     }
 
     fn check_limits(&mut self) {
@@ -261,13 +267,18 @@ impl<'a, 'b> Workspace<'a, 'b> {
     }
 
     pub(crate) fn mark(&self) -> Mark {
-        Mark { data: self.data.savepoint(), writes: self.usage.writes.clone() }
+        Mark { data: self.data.savepoint(), undo: self.usage.undo.len() }
     }
 
     /// Undoes the current program's writes since the mark. What it has read stays checked.
     pub(crate) fn roll_back(&mut self, to: Mark) {
         self.data.roll_back(to.data);
-        self.usage.writes = to.writes;
+        for (key, before) in self.usage.undo.drain(to.undo..).rev() {
+            match before {
+                Some(had_value) => self.usage.writes.insert(key, had_value),
+                None => self.usage.writes.remove(&key),
+            };
+        }
     }
 
     pub(crate) fn has_writes(&self) -> bool {

@@ -27,7 +27,7 @@ use crate::answer::Answer;
 use crate::command::{Request, Response};
 use crate::limits::SCRIPT_BYTES_MAX;
 use crate::server::commands::Context;
-use crate::server::pipeline::Pipeline;
+use crate::server::pipeline::{Mixing, Pipeline};
 use crate::server::replies::{ReplyContext, Watched};
 use crate::server::socket::{Received, Socket};
 use crate::server::state::{Buffers, ClientState, ServerState, Transaction};
@@ -84,6 +84,7 @@ pub(crate) struct Connection {
     /// A command that has to wait for the next batch.
     held: Option<Vec<Bytes>>,
     pub(crate) batch: Pipeline,
+    mixing: Mixing,
     output: Output,
 }
 
@@ -106,6 +107,7 @@ impl Connection {
             counted: 0,
             held: None,
             batch: Pipeline::default(),
+            mixing: Mixing::default(),
             output: Output::default(),
         }
     }
@@ -222,7 +224,10 @@ impl Connection {
                 let Some(name) = args.first() else { continue };
                 let spec = table::find(name);
                 let (effect, count, bytes) = self.session.demand(spec, args.len(), bytes);
-                if self.batch.is_closed_to(effect, count, bytes) {
+                if self.batch.is_closed_to(effect, count, bytes)
+                    || (self.batch.is_change(effect)
+                        && !(self.mixing.on_change() && world.backend.runs_mixed_programs()))
+                {
                     self.held = Some(std::mem::take(args));
                     break;
                 }
@@ -235,6 +240,9 @@ impl Connection {
                 }
             }
             request = if self.batch.has_ops() {
+                if !self.has_commands() {
+                    self.mixing.on_pause();
+                }
                 Some(self.batch.request())
             } else {
                 // None of these commands need the store.

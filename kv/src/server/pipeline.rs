@@ -26,6 +26,7 @@
 //! A request with a write is a transaction if its keys are in several regions. So `DBSIZE`, `KEYS`
 //! and `SCAN` never share one with a write, and `FLUSHALL` has its own.
 
+mod mixing;
 mod parts;
 
 use std::vec::IntoIter;
@@ -36,6 +37,7 @@ use kv_db::redis::reply::Shape;
 use kv_db::redis::script::{Mode, Script};
 use kv_db::redis::table::{Effect, Translate};
 
+pub(crate) use self::mixing::Mixing;
 use self::parts::Parts;
 use crate::Program;
 use crate::answer::{Answer, Error};
@@ -128,7 +130,8 @@ pub(crate) struct Pipeline {
     bytes: usize,
     has_writes: bool,
     has_ranges: bool,
-    has_scripts: bool,
+    scripts: usize,
+    ends_with_script: bool,
     /// The steps that are being added belong to a transaction.
     is_in_transaction: bool,
     /// The number of operations that return an entire value. A scan counts as
@@ -180,12 +183,21 @@ impl Pipeline {
             // A command never has more operations than arguments.
             || self.ops.len() + args > if is_logged { LOGGED_OPS_MAX } else { OPS_MAX };
         full || match effect {
-            Effect::Local => false,
-            Effect::Read => self.has_scripts,
+            Effect::Local | Effect::Read => false,
             Effect::Scan => self.has_writes,
-            Effect::Write => self.has_ranges || self.has_scripts || self.checks >= CHECKS_MAX,
-            Effect::Script => !self.has_scripts || self.ops.len() >= SCRIPTS_MAX,
+            Effect::Write => self.has_ranges || self.checks >= CHECKS_MAX,
+            Effect::Script => self.has_ranges || self.scripts >= SCRIPTS_MAX,
             Effect::Alone => true,
+        }
+    }
+
+    /// Returns whether a command would put a script next to a plain command, see [`Mixing`].
+    #[inline]
+    pub(crate) fn is_change(&self, effect: Effect) -> bool {
+        match effect {
+            Effect::Read | Effect::Write => self.ends_with_script,
+            Effect::Script => !self.ends_with_script && !self.ops.is_empty(),
+            Effect::Local | Effect::Scan | Effect::Alone => false,
         }
     }
 
@@ -235,6 +247,7 @@ impl Pipeline {
             };
         }
         self.has_writes |= is_write;
+        self.ends_with_script = false;
         let ops = self.ops.len() - before;
         self.steps.push(ReplyStep::Answer { shape, ops, is_write });
     }
@@ -255,7 +268,8 @@ impl Pipeline {
 
     fn expect_script(&mut self, shape: Reply, is_write: bool) {
         self.bytes += shape.script().map_or(0, Script::bytes);
-        self.has_scripts = true;
+        self.scripts += 1;
+        self.ends_with_script = true;
         self.has_writes = true;
 
         self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
@@ -263,7 +277,7 @@ impl Pipeline {
     }
 
     pub(crate) fn has_scripts(&self) -> bool {
-        self.has_scripts
+        self.scripts > 0
     }
 
     /// Adds the batch's scripts to its [request](Pipeline::request).
@@ -283,7 +297,7 @@ impl Pipeline {
 
     /// Returns true if scripts are combined with ranges, whose keys can't be checked at a commit.
     pub(crate) fn has_scripts_and_ranges(&self) -> bool {
-        self.has_scripts && self.ops.iter().any(Op::is_range)
+        self.has_scripts() && self.ops.iter().any(Op::is_range)
     }
 
     /// Makes the batch part of a session, so that it's only executed once. It must still be empty.
@@ -382,9 +396,8 @@ impl Pipeline {
                 return self.go_one_by_one();
             }
             Ok(response) => {
-                if let Some((step, op)) = self.write(response, to) {
-                    self.steps.drain(..step);
-                    self.ops.drain(..op);
+                if let Some(step) = self.write(response, to) {
+                    self.skip(step);
                     return true;
                 }
             }
@@ -394,15 +407,15 @@ impl Pipeline {
         self.next_part()
     }
 
-    /// Writes as many replies as it can. If the response was incomplete, returns the step and
-    /// operation where to continue.
-    fn write(&self, response: Response, to: &mut ReplyContext<'_>) -> Option<(usize, usize)> {
+    /// Writes as many replies as it can. If the response was incomplete, returns the step where
+    /// to continue.
+    fn write(&self, response: Response, to: &mut ReplyContext<'_>) -> Option<usize> {
         let (mut results, mut done) = (response.results.into_iter(), 0);
         for (at, step) in self.steps.iter().enumerate() {
             let ops = step.ops();
             let own = results.as_slice().get(..ops).unwrap_or_default();
             if done > 0 && self.can_be_split_at(done, own) {
-                return Some((at, done));
+                return Some(at);
             }
             self.write_step(step, &mut results, to);
             done += ops;
@@ -449,7 +462,7 @@ impl Pipeline {
     fn why_aborted(&self, results: &[OpResult]) -> Option<String> {
         let why = results.iter().find_map(OpResult::exceeded)?;
         (!self.has_writes || is_undone(results)).then(|| match why {
-            OpError::ResponseTooLarge if self.has_scripts => SCRIPTS_AT_LIMIT.to_owned(),
+            OpError::ResponseTooLarge if self.has_scripts() => SCRIPTS_AT_LIMIT.to_owned(),
             OpError::ResponseTooLarge => REPLIES_TOO_LARGE.to_owned(),
             why => format!("ERR {why}"),
         })

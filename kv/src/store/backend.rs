@@ -29,6 +29,10 @@ impl Backend for StoreBackend {
         self.node.service().run_program(program, callback);
     }
 
+    fn runs_mixed_programs(&self) -> bool {
+        self.node.service().runs_mixed_programs()
+    }
+
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         self.node.service().snapshot(RegionId::FIRST, callback);
     }

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kv_db::redis::script::Script;
 use kv_db::{Answer, Op, OpResult, Program, Request};
 
 use crate::clients::TestClient;
@@ -42,6 +43,25 @@ impl PipelineClient {
         let keys = [own("data"), own("flag"), SHARED[0].into(), SHARED[1].into()];
         PipelineClient { rng, keys, own: 0..=0, highest, floor: 0, is_write: false }
     }
+
+    /// Replaces some increments with computed commands. The clock stands still while a program runs, so
+    /// this pipeline is never cut, and takes effect whole.
+    fn mix(&mut self, request: &Request) -> Program {
+        let (mut ops, mut scripts) = (Vec::new(), Vec::new());
+        for op in &request.ops {
+            match op {
+                Op::Add { key, .. } if self.rng.bool() => {
+                    let args = vec!["INCRBYFLOAT".into(), key.clone(), "1".into()];
+                    scripts.push((
+                        Script::add_slot(&mut ops),
+                        Script::command(vec![key.clone()], args),
+                    ));
+                }
+                op => ops.push(op.clone()),
+            }
+        }
+        Program::new(ops, scripts, /* is_transaction */ false)
+    }
 }
 
 impl TestClient for PipelineClient {
@@ -53,14 +73,16 @@ impl TestClient for PipelineClient {
     }
 
     fn as_program(&mut self, request: &Request) -> Option<Program> {
-        // Without Lua, a program of plain commands has the same reads, checks and writes.
-        (self.is_write && self.rng.u8(..6) == 0).then(|| match cfg!(feature = "stores") {
-            true => {
+        match if self.is_write { self.rng.u8(..12) } else { u8::MAX } {
+            0 | 1 if cfg!(feature = "stores") => {
                 let declared = self.rng.choice([0, 2, 4, 4]).unwrap_or_default();
-                Program::eval(SCRIPT, self.keys[..declared].to_vec(), self.keys.to_vec())
+                Some(Program::eval(SCRIPT, self.keys[..declared].to_vec(), self.keys.to_vec()))
             }
-            false => Program::new(request.ops.clone(), Vec::new(), true),
-        })
+            // Without Lua, a program of plain commands has the same reads, checks and writes.
+            0 | 1 => Some(Program::new(request.ops.clone(), Vec::new(), true)),
+            2 | 3 => Some(self.mix(request)),
+            _ => None,
+        }
     }
 
     fn told(&mut self, answer: &Answer) -> Result<(), String> {
@@ -92,7 +114,7 @@ impl TestClient for PipelineClient {
     }
 }
 
-/// Returns the counts in the results of a request, or in the status reply of a script.
+/// Returns the counts in the results of a request, including the encoded replies of a program.
 fn numbers(results: &[OpResult]) -> Option<Vec<i64>> {
     let mut numbers = Vec::new();
     for result in results {
@@ -100,7 +122,9 @@ fn numbers(results: &[OpResult]) -> Option<Vec<i64>> {
             OpResult::Integer(number) => numbers.push(*number),
             OpResult::Value(None) => numbers.push(0),
             OpResult::Value(Some(text)) => {
-                for word in str::from_utf8(text).ok()?.split_whitespace() {
+                for word in
+                    str::from_utf8(text).ok()?.split_whitespace().filter(|it| !it.starts_with('$'))
+                {
                     numbers.push(word.parse().ok()?);
                 }
             }

@@ -72,7 +72,7 @@ pub enum Effect {
     Read,
     Scan,
     Write,
-    /// Only together with other scripts.
+    /// Together with other scripts, and in a long pipeline also with plain commands.
     Script,
     /// Not together with any other command.
     Alone,

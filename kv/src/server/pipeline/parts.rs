@@ -8,7 +8,7 @@
 //! 3. The others are sent again as one request.
 //!
 //! Deletes may make room, so whatever follows the first and the last of them gets another attempt.
-//! Only scripts, and commands that are refused even after sifting, are sent one by one.
+//! Only batches with scripts, and commands that are refused even after sifting, are sent one by one.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -46,9 +46,9 @@ impl Pipeline {
         let is_limit = match Remedy::of(why) {
             Remedy::Room => true,
             // The size of a script's request isn't known in advance.
-            Remedy::Hopeless => self.has_scripts,
+            Remedy::Hopeless => self.has_scripts(),
             // Each part that is refused again has waited again.
-            _ => is_held(why) && self.parts.is_none() && !self.has_scripts,
+            _ => is_held(why) && self.parts.is_none() && !self.has_scripts(),
         };
         is_limit && self.has_parts()
     }
@@ -62,7 +62,7 @@ impl Pipeline {
     /// Prepares the first request after a refusal. Returns whether there is one.
     pub(super) fn divide(&mut self, why: Error, to: &mut ReplyContext<'_>) -> bool {
         let stage = self.parts.as_ref().map(|parts| &parts.stage);
-        if self.has_scripts || stage.is_some_and(|stage| *stage != Stage::AfterDeletes) {
+        if self.has_scripts() || stage.is_some_and(|stage| *stage != Stage::AfterDeletes) {
             return self.go_one_by_one();
         }
 
@@ -120,21 +120,23 @@ impl Pipeline {
 
     /// Ends the current request, and returns whether it has prepared another.
     pub(super) fn next_part(&mut self) -> bool {
-        let Pipeline { parts, has_scripts, values, .. } = mem::take(self);
+        let Pipeline { parts, values, .. } = mem::take(self);
         let Some(mut parts) = parts.filter(|parts| !parts.later.is_empty()) else { return false };
 
         let mut count = parts.later.len();
         if parts.stage == Stage::OneByOne {
             // A request has a single write or script, or several reads.
             let mut asking = parts.later.iter().enumerate().filter(|(_, (_, ops))| !ops.is_empty());
-            let is_alone = asking.next().is_some_and(|(_, first)| has_scripts || is_write(first));
-            count = asking.find(|(_, it)| is_alone || is_write(it)).map_or(count, |(at, _)| at);
+            let is_alone = |it: &Command| is_write(it) || it.0.script().is_some();
+            let is_first_alone = asking.next().is_some_and(|(_, first)| is_alone(first));
+            count =
+                asking.find(|(_, it)| is_first_alone || is_alone(it)).map_or(count, |(at, _)| at);
         } else {
             parts.stage = Stage::AfterDeletes;
         }
 
         self.put_commands(parts.later.drain(..count));
-        (self.parts, self.has_scripts, self.values) = (Some(parts), has_scripts, values);
+        (self.parts, self.values) = (Some(parts), values);
         true
     }
 
@@ -143,6 +145,12 @@ impl Pipeline {
         later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
         self.parts = Some(Box::new(Parts { stage: Stage::OneByOne, later }));
         self.next_part()
+    }
+
+    /// Drops the first commands, which have their replies.
+    pub(super) fn skip(&mut self, count: usize) {
+        let commands = self.take_commands();
+        self.put_commands(commands.into_iter().skip(count));
     }
 
     fn take_commands(&mut self) -> VecDeque<Command> {
@@ -155,9 +163,10 @@ impl Pipeline {
     }
 
     fn put_commands(&mut self, commands: impl IntoIterator<Item = Command>) {
-        self.has_writes = false;
+        (self.has_writes, self.scripts) = (false, 0);
         for command in commands {
-            self.has_writes |= is_write(&command);
+            self.scripts += usize::from(command.0.script().is_some());
+            self.has_writes |= is_write(&command) || self.has_scripts();
             self.steps.push(command.0);
             self.ops.extend(command.1);
         }

@@ -160,6 +160,10 @@ impl Backend for Bridge {
         self.0.send((Box::new(|it, done| it.run_program(program, done)), callback)).unwrap();
     }
 
+    fn runs_mixed_programs(&self) -> bool {
+        true
+    }
+
     fn status(&self) -> StoreInfo {
         StoreInfo::starting(1)
     }

@@ -11,6 +11,7 @@ use raftstore::{Region, StoreId};
 
 use super::workspace::{Found, Workspace};
 use super::{Evaluate, Mode, Pace, Program, Script, SourceHash, computed};
+use crate::command::limits::OPS_SHORT;
 use crate::command::{Op, OpError, OpResult, RESPONSE_BYTES_MAX, Request, Response};
 use crate::engine::{MemEngine, RegionState};
 use crate::machine::execute::rules::{Cancelled, response_bytes};
@@ -56,10 +57,22 @@ pub(crate) enum Outcome {
     Done {
         /// For the first tasks that have kept their pace. The others have had no effect, and must
         /// run again.
-        responses: Vec<Response>,
+        responses: Vec<Draft>,
         /// The responses only hold if this succeeds. Without it, they held when the keys were read.
         commit: Option<Request>,
     },
+}
+
+/// A response that lacks the results of its [riders](Workspace::ride).
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Draft(pub(crate) Vec<Option<OpResult>>);
+
+impl Draft {
+    /// Takes what it lacks from the results of the commit that follow its checks.
+    pub(crate) fn complete(self, riders: &mut impl Iterator<Item = OpResult>) -> Response {
+        let results = self.0.into_iter().map_while(|result| result.or_else(|| riders.next()));
+        Response { results: results.collect() }
+    }
 }
 
 /// Returns the reads for these keys.
@@ -119,15 +132,19 @@ pub(crate) fn run<'t>(
                 false => workspace.begin(task.seed, task.pace.max(Pace::Quick), u64::MAX),
             }
 
+            let riders = workspace.riders.len();
             if let Some(response) = run_task(task, &mut workspace, evaluate) {
                 held += task.keys.iter().map(Bytes::len).sum::<usize>();
-                held += response.results.iter().map(response_bytes).sum::<usize>();
+                held += response.0.iter().flatten().map(response_bytes).sum::<usize>();
+                held += workspace.riders[riders..].iter().map(Op::bytes).sum::<usize>();
                 guards.extend_from_slice(task.program.guards());
                 responses.push(response);
             } else if task.pace == Pace::Quick {
                 overruns.push(task.program.source_hash());
             }
-            if clock() > until || workspace.bytes() + held as u64 > bytes_max {
+            let is_full = workspace.bytes() + held as u64 > bytes_max
+                || workspace.riders.len() > OPS_SHORT / 2;
+            if clock() > until || is_full {
                 break;
             }
         }
@@ -135,7 +152,7 @@ pub(crate) fn run<'t>(
         if workspace.has_missed {
             return Outcome::Missed;
         }
-        let must_commit = workspace.has_writes() || !guards.is_empty();
+        let must_commit = workspace.needs_commit() || !guards.is_empty();
         Outcome::Done { responses, commit: must_commit.then(|| commit(guards, &workspace)) }
     })
 }
@@ -153,10 +170,16 @@ fn run_task(
     task: &mut Task,
     workspace: &mut Workspace<'_, '_>,
     evaluate: Evaluate,
-) -> Option<Response> {
+) -> Option<Draft> {
     let start = workspace.mark();
     let response = match task.program.is_transaction {
-        true => run_transaction(&task.program, workspace, evaluate),
+        true => Draft(
+            run_transaction(&task.program, workspace, evaluate)
+                .results
+                .into_iter()
+                .map(Some)
+                .collect(),
+        ),
         false => run_pipeline(&task.program, workspace, evaluate),
     };
     if let Some(pace) = workspace.next_pace() {
@@ -170,28 +193,34 @@ fn run_task(
     Some(response)
 }
 
-/// Runs at least the first script. The others must not fail because they share its limits, so the
-/// first that reaches one is left for the client's next request, along with the rest.
-fn run_pipeline(
-    program: &Program,
-    workspace: &mut Workspace<'_, '_>,
-    evaluate: Evaluate,
-) -> Response {
-    let mut results = Vec::with_capacity(program.ops.len());
+/// Runs one stretch after the other: a script, or all plain commands up to the next one.
+///
+/// None must fail because it shares the limits of earlier ones, so the first that reaches a limit is
+/// left for the client's next request, along with the rest. Only a script at the very start stays, with
+/// its error.
+fn run_pipeline(program: &Program, workspace: &mut Workspace<'_, '_>, evaluate: Evaluate) -> Draft {
+    let steps = Vec::from_iter(program.steps());
+    let mut results = Vec::with_capacity(steps.len());
     let mut bytes = 0;
-    for (_, script) in &program.scripts {
-        let start = workspace.mark();
-        let reply = run_script(script, workspace, evaluate);
-
-        bytes += reply.len() as u64;
-        let is_full = bytes > BYTES_MAX || workspace.must_stop().is_some();
-        if is_full && !results.is_empty() {
-            workspace.roll_back(start);
-            workspace.pardon();
-            break;
+    for stretch in steps.chunk_by(|(_, one), (_, next)| one.is_none() && next.is_none()) {
+        let (start, done, script) = (workspace.mark(), results.len(), stretch[0].1);
+        match script {
+            Some(script) => {
+                results.push(Some(OpResult::Value(Some(run_script(script, workspace, evaluate)))))
+            }
+            None => run_plain(stretch.iter().map(|(op, _)| *op), workspace, &mut results),
         }
 
-        results.push(OpResult::Value(Some(reply)));
+        let own = || results[done..].iter().flatten();
+        bytes += own().map(response_bytes).sum::<usize>() as u64;
+        let is_full = bytes > BYTES_MAX
+            || own().any(|result| result.exceeded().is_some())
+            || workspace.must_stop().is_some();
+        if is_full && (done > 0 || script.is_none()) {
+            workspace.roll_back(start);
+            workspace.pardon();
+            results.truncate(done);
+        }
         if is_full {
             break;
         }
@@ -199,8 +228,24 @@ fn run_pipeline(
         workspace.renew();
     }
 
-    results.resize(program.ops.len(), FULL);
-    Response { results }
+    results.resize(steps.len(), Some(FULL));
+    Draft(results)
+}
+
+fn run_plain<'o>(
+    ops: impl Iterator<Item = &'o Op>,
+    workspace: &mut Workspace<'_, '_>,
+    results: &mut Vec<Option<OpResult>>,
+) {
+    let (mut budget, mut cancelled) = (workspace.budget(), Cancelled::default());
+    // A check and what depends on it can't ride, since any failed check ends the whole commit.
+    let mut bound: u32 = 0;
+    for op in ops {
+        bound = op.dependent().map_or(bound, |dependent| bound.max(dependent.saturating_add(1)));
+        let rides = bound == 0 && workspace.ride(op);
+        results.push((!rides).then(|| workspace.execute(op, &mut budget, &mut cancelled)));
+        bound = bound.saturating_sub(1);
+    }
 }
 
 /// Returns the results of a transaction, assuming that its guards hold.
@@ -260,6 +305,7 @@ fn run_script(script: &Script, workspace: &mut Workspace<'_, '_>, evaluate: Eval
 /// Returns a request that has no effect unless all of its checks succeed.
 fn commit(mut ops: Vec<Op>, workspace: &Workspace<'_, '_>) -> Request {
     ops.extend(workspace.checks());
+    ops.extend(workspace.riders.iter().cloned());
     ops.extend(workspace.changes());
 
     for (op, following) in ops.iter_mut().rev().zip(0..) {

@@ -84,7 +84,7 @@ fn run(sources: &[&'static str]) -> (Vec<Bytes>, Vec<Op>) {
         OpResult::Value(Some(reply)) => reply,
         other => panic!("{other:?}"),
     };
-    let replies = responses.into_iter().flat_map(|it| it.results).map(reply).collect();
+    let replies = responses.into_iter().flat_map(|it| it.0).flatten().map(reply).collect();
     (replies, commit.unwrap_or_default().ops)
 }
 

@@ -63,6 +63,7 @@ type Writes = BTreeMap<Bytes, bool>;
 pub(crate) struct Mark {
     data: Savepoint,
     undo: usize,
+    riders: usize,
 }
 
 pub(crate) struct Workspace<'a, 'b> {
@@ -76,6 +77,8 @@ pub(crate) struct Workspace<'a, 'b> {
     checked: BTreeSet<&'a Bytes>,
     /// Those of earlier programs.
     writes: Writes,
+    /// The operations that are left to the commit, see [`Workspace::ride`].
+    pub(crate) riders: Vec<Op>,
     pub(crate) has_missed: bool,
     pub(crate) usage: Usage,
 }
@@ -124,6 +127,7 @@ impl<'a, 'b> Workspace<'a, 'b> {
             time_of_day: 0,
             checked: BTreeSet::new(),
             writes: Writes::new(),
+            riders: Vec::new(),
             has_missed: false,
             usage: Usage::default(),
         }
@@ -222,12 +226,28 @@ impl<'a, 'b> Workspace<'a, 'b> {
         result
     }
 
+    /// Leaves an operation to the commit as it is, unless the copy has its key. Nothing is read or
+    /// checked for such a *rider*, so it can't cause a conflict.
+    ///
+    /// Riders run before the changes of the copy. That keeps the order: whatever reads the key later
+    /// misses it, and the next run has it in the copy.
+    pub(crate) fn ride(&mut self, op: &Op) -> bool {
+        let is_copied = |key| self.found.contains_key(key) || self.has_written(key);
+        let rides = !op.key().is_some_and(is_copied);
+        self.riders.extend(rides.then(|| op.clone()));
+        rides
+    }
+
+    fn has_written(&self, key: &Bytes) -> bool {
+        self.usage.writes.contains_key(key) || self.writes.contains_key(key)
+    }
+
     fn note_read(&mut self, key: &Bytes) {
         if self.usage.reads.insert(key.clone()) {
             self.usage.key_bytes += key.len();
         }
         // It was either read before it was written, or overwritten.
-        if self.usage.writes.contains_key(key) || self.writes.contains_key(key) {
+        if self.has_written(key) {
             return;
         }
 
@@ -267,12 +287,13 @@ impl<'a, 'b> Workspace<'a, 'b> {
     }
 
     pub(crate) fn mark(&self) -> Mark {
-        Mark { data: self.data.savepoint(), undo: self.usage.undo.len() }
+        Mark { data: self.data.savepoint(), undo: self.usage.undo.len(), riders: self.riders.len() }
     }
 
     /// Undoes the current program's writes since the mark. What it has read stays checked.
     pub(crate) fn roll_back(&mut self, to: Mark) {
         self.data.roll_back(to.data);
+        self.riders.truncate(to.riders);
         for (key, before) in self.usage.undo.drain(to.undo..).rev() {
             match before {
                 Some(had_value) => self.usage.writes.insert(key, had_value),
@@ -281,8 +302,8 @@ impl<'a, 'b> Workspace<'a, 'b> {
         }
     }
 
-    pub(crate) fn has_writes(&self) -> bool {
-        !self.writes.is_empty()
+    pub(crate) fn needs_commit(&self) -> bool {
+        !self.writes.is_empty() || !self.riders.is_empty()
     }
 
     /// Returns the checks that the keys are still as they were found.

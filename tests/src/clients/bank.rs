@@ -79,9 +79,7 @@ impl BankClient {
     fn guarded_transfer(&mut self, account: usize, token: i64) -> Vec<Op> {
         let key = Bytes::from(ACCOUNTS[account]);
         let checks = Op::unchanged(&key, token, self.seen[account].is_some());
-        let mut ops = Vec::from_iter(checks.chain([Op::get(key)]).chain(self.transfer()));
-        ops.iter_mut().rev().zip(0..).for_each(|(op, following)| op.set_dependent(following));
-        ops
+        Request::all_or_nothing(checks.chain([Op::get(key)]).chain(self.transfer()).collect()).ops
     }
 
     /// Lists the accounts from one end or the other, reads one, and counts them.

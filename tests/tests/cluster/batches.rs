@@ -192,11 +192,11 @@ fn watch(keys: &[&'static str], token: i64) -> Request {
 /// Watches keys, and returns the checks of an `EXEC`.
 fn checks(cluster: &mut Cluster, keys: &[&'static str]) -> Request {
     let results = cluster.route_within(S2, watch(keys, 1), TIMEOUT).expect("it succeeds").results;
-    let check = |(&key, results): (&&'static str, &[OpResult])| match results[2] {
+    let check = |(&key, results): (&&'static str, &[OpResult])| match results[1] {
         OpResult::Integer(token) => Op::unwritten(key, token),
         _ => panic!("{results:?}"),
     };
-    Request::new(keys.iter().zip(results.chunks(3)).map(check).collect())
+    Request::new(keys.iter().zip(results.chunks(2)).map(check).collect())
 }
 
 #[test]

@@ -158,6 +158,10 @@ pub enum Op<B = Bytes> {
     /// Appends to a value (or to an empty one if there's no such key), and returns the new length
     /// as an [`OpResult::Length`].
     Append { cf: Cf, key: B, value: B },
+    /// Overwrites a value of the default column family from `offset` on, and returns the new length as
+    /// an [`OpResult::Length`]. The value may grow, and keeps its deadline. This fails unless the key
+    /// exists and has at least `offset` bytes, so a short entry can't take much memory.
+    Patch { key: B, offset: u32, bytes: B },
     /// Replaces or deletes a value, provided that it's the `expected` one ([`OpResult::Swapped`]).
     CompareAndSet {
         cf: Cf,
@@ -323,6 +327,7 @@ impl<B> Op<B> {
             | Op::Delete { .. }
             | Op::Add { .. }
             | Op::Append { .. }
+            | Op::Patch { .. }
             | Op::CompareAndSet { .. }
             | Op::PutExpiring { .. }
             | Op::Expire { .. }
@@ -397,6 +402,7 @@ impl<B> Op<B> {
             | Op::Count { cf, .. } => *cf,
             Op::Watch { .. } => Cf::Session,
             Op::PutExpiring { .. }
+            | Op::Patch { .. }
             | Op::Expire { .. }
             | Op::ExpiresAt { .. }
             | Op::DeleteExpired { .. }
@@ -419,6 +425,7 @@ impl<B> Op<B> {
             | Op::Delete { key, .. }
             | Op::Add { key, .. }
             | Op::Append { key, .. }
+            | Op::Patch { key, .. }
             | Op::CompareAndSet { key, .. }
             | Op::PutExpiring { key, .. }
             | Op::Expire { key, .. }
@@ -457,6 +464,9 @@ impl<B> Op<B> {
             Op::Add { cf, key, delta } => Op::Add { cf: *cf, key: hold(key), delta: *delta },
             Op::Append { cf, key, value } => {
                 Op::Append { cf: *cf, key: hold(key), value: hold(value) }
+            }
+            Op::Patch { key, offset, bytes } => {
+                Op::Patch { key: hold(key), offset: *offset, bytes: hold(bytes) }
             }
             Op::CompareAndSet { cf, key, expected, new } => Op::CompareAndSet {
                 cf: *cf,
@@ -542,7 +552,9 @@ impl<B: AsRef<[u8]>> Op<B> {
             | Op::Differs { key, value, .. }
             | Op::Unwritten { key, token: value, .. } => len(key) + value.as_ref().map_or(0, len),
             Op::DeleteExpired { .. } | Op::DeleteAll => 0,
-            Op::Put { key, value, .. } | Op::Append { key, value, .. } => len(key) + len(value),
+            Op::Put { key, value, .. }
+            | Op::Append { key, value, .. }
+            | Op::Patch { key, bytes: value, .. } => len(key) + len(value),
             Op::CompareAndSet { key, expected, new, .. } => {
                 len(key) + expected.as_ref().map_or(0, len) + new.as_ref().map_or(0, len)
             }
@@ -591,6 +603,13 @@ impl Request {
     #[must_use]
     pub fn new(ops: Vec<Op>) -> Request {
         Request { ops, ..Request::default() }
+    }
+
+    /// Returns a request in which a failed check cancels all later operations.
+    #[must_use]
+    pub fn all_or_nothing(mut ops: Vec<Op>) -> Request {
+        ops.iter_mut().rev().zip(0..).for_each(|(op, following)| op.set_dependent(following));
+        Request::new(ops)
     }
 
     #[must_use]
@@ -658,7 +677,7 @@ pub enum OpResult {
     Value(Option<Bytes>),
     /// For [`Op::Exists`].
     Exists(bool),
-    /// For [`Op::Length`] and [`Op::Append`].
+    /// For [`Op::Length`], [`Op::Append`] and [`Op::Patch`].
     Length(u64),
     /// For [`Op::Put`].
     Put {
@@ -723,4 +742,6 @@ pub enum OpError {
     Stores(#[from] StoreChangeError),
     #[error("the pattern takes too long to match; use one with fewer wildcards")]
     PatternTooSlow,
+    #[error("the patch starts beyond the end of the value")]
+    BeyondEnd,
 }

@@ -184,9 +184,15 @@ impl RegionData {
         self.trees[cf as usize].insert(key, value)
     }
 
-    /// See [`Tree::append`].
-    pub(super) fn append(&mut self, cf: Cf, key: &[u8], more: &[u8]) -> bool {
-        self.trees[cf as usize].append(key, more)
+    /// See [`Tree::patch`].
+    pub(super) fn patch(
+        &mut self,
+        cf: Cf,
+        key: &[u8],
+        inside: (usize, &[u8]),
+        more: &[u8],
+    ) -> bool {
+        self.trees[cf as usize].patch(key, inside, more)
     }
 
     #[inline]

@@ -541,9 +541,11 @@ impl WriteBatch<'_> {
         self.superseded(old)
     }
 
-    /// Appends to the value of a client's key, which must exist and have `len` bytes.
-    pub(crate) fn append(&mut self, cf: Cf, key: &[u8], len: usize, more: &[u8]) {
-        if self.content.current_data.append(cf, key, more) {
+    /// Overwrites and extends the value of a client's key from `offset` on. The value must exist and have
+    /// `len` bytes, which must be at least `offset`.
+    pub(crate) fn patch(&mut self, cf: Cf, key: &[u8], len: usize, offset: usize, bytes: &[u8]) {
+        let (inside, more) = bytes.split_at(bytes.len().min(len - offset));
+        if self.content.current_data.patch(cf, key, (offset, inside), more) {
             self.superseded.bytes += len as u64;
         }
         self.count_held(cf);

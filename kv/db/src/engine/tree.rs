@@ -148,8 +148,8 @@ impl Tree {
         old
     }
 
-    /// Appends to the value of a key, which must exist. Returns whether the value had to be copied.
-    pub(crate) fn append(&mut self, key: &[u8], more: &[u8]) -> bool {
+    /// Changes the value of a key, which must exist, see [`Value::patch`].
+    pub(crate) fn patch(&mut self, key: &[u8], inside: (usize, &[u8]), more: &[u8]) -> bool {
         self.stats.bytes += more.len() as u64;
         let mut node = &mut self.root;
         loop {
@@ -163,7 +163,7 @@ impl Tree {
                 TreeNode::Leaf(leaf) => {
                     let at = leaf.keys.search(key).expect("the key exists");
                     let leaf = Leaf::for_write(leaf, Some(at), &mut self.left_bytes);
-                    return leaf.values[at].append(more);
+                    return leaf.values[at].patch(inside, more);
                 }
             }
         }

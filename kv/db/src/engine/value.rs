@@ -33,9 +33,22 @@ impl Value {
         }
     }
 
-    /// Appends bytes, in amortized time proportional to their number unless there is a clone.
-    /// Returns whether the value had to be copied.
-    pub(super) fn append(&mut self, more: &[u8]) -> bool {
+    /// Overwrites the bytes at an offset, and appends `more`. That takes amortized time proportional
+    /// to their number, unless there is a clone. Returns whether the value had to be copied.
+    pub(super) fn patch(&mut self, (offset, inside): (usize, &[u8]), more: &[u8]) -> bool {
+        let mut is_copied = !more.is_empty() && self.append(more);
+        if !inside.is_empty() {
+            is_copied |= self.references() > 1;
+            let bytes = match self {
+                Value::Exact(bytes) => Arc::make_mut(bytes),
+                Value::Growing(bytes) => Arc::make_mut(bytes).as_mut_slice(),
+            };
+            bytes[offset..offset + inside.len()].copy_from_slice(inside);
+        }
+        is_copied
+    }
+
+    fn append(&mut self, more: &[u8]) -> bool {
         let len = self.len() + more.len();
         // The spare room counts towards the memory limit, so it's less than `Vec` would take.
         let capacity = len + len / 4;

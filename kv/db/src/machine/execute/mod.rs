@@ -192,6 +192,33 @@ mod tests {
     }
 
     #[test]
+    fn a_patch_overwrites_and_extends_a_value_but_never_pads_it() {
+        let mut store = Fixture::new();
+        let patch = |offset, bytes: &[u8]| Op::Patch {
+            key: "k".into(),
+            offset,
+            bytes: bytes.to_vec().into(),
+        };
+        let beyond = OpResult::Failed(OpError::BeyondEnd);
+        assert_eq!(store.one(patch(0, b"x")), beyond);
+
+        store.one(Op::put("k", "abc"));
+        let before = store.engine.snapshot();
+        let results =
+            store.run(vec![patch(1, b"X"), patch(2, b"YZ"), patch(4, b"!"), patch(5, b"")]);
+        assert_eq!(results, [3, 4, 5, 5].map(OpResult::Length));
+        for offset in [6, u32::MAX] {
+            assert_eq!(store.one(patch(offset, b"x")), beyond);
+        }
+        assert_eq!(
+            store.one(patch(1, &vec![0; VALUE_BYTES_MAX])),
+            OpResult::Failed(OpError::ValueTooLarge)
+        );
+        assert_eq!(store.one(Op::get("k")), value("aXYZ!"));
+        assert_eq!(before.get(Cf::Default, b"k").as_deref(), Some(&b"abc"[..]));
+    }
+
+    #[test]
     fn append_copies_a_value_only_while_it_is_shared() {
         let mut store = Fixture::new();
         let append = || Op::Append { cf: Cf::Default, key: "k".into(), value: "more".into() };

@@ -153,6 +153,7 @@ impl<'r> ReadBudget<'r> {
             | Op::Delete { .. }
             | Op::Add { .. }
             | Op::Append { .. }
+            | Op::Patch { .. }
             | Op::CompareAndSet { .. }
             | Op::PutExpiring { .. }
             | Op::Expire { .. }

@@ -64,7 +64,7 @@ pub(crate) fn written_key<'a>(op: &Op<&'a [u8]>, result: &OpResult) -> Option<&'
         }
         Op::Delete { .. } => matches!(result, OpResult::Deleted { existed: true, .. }),
         Op::Add { .. } => matches!(result, OpResult::Integer(_)),
-        Op::Append { .. } => matches!(result, OpResult::Length(_)),
+        Op::Append { .. } | Op::Patch { .. } => matches!(result, OpResult::Length(_)),
         Op::Expire { .. } => matches!(result, OpResult::Exists(true)),
         Op::CompareAndSet { expected, new, .. } => {
             expected.or(*new).is_some() && matches!(result, OpResult::Swapped { swapped: true, .. })
@@ -143,6 +143,7 @@ fn dispatch(
             add(to, cf, key, delta).map_or_else(OpResult::Failed, OpResult::Integer)
         }
         Op::Append { cf, key, value } => append(to, cf, key, value),
+        Op::Patch { key, offset, bytes } => patch(to, key, offset as usize, bytes),
         Op::CompareAndSet { cf, key, expected, new } => {
             compare_and_set(to, (cf, key), expected, new, wanted)
         }
@@ -268,8 +269,22 @@ fn append(to: &mut WriteBatch<'_>, cf: Cf, key: &[u8], value: &[u8]) -> OpResult
         return OpResult::Failed(OpError::ValueTooLarge);
     }
 
-    to.append(cf, key, len, value);
+    to.patch(cf, key, len, len, value);
     OpResult::Length((len + value.len()) as u64)
+}
+
+fn patch(to: &mut WriteBatch<'_>, key: &[u8], offset: usize, bytes: &[u8]) -> OpResult {
+    let len = to.data().value(Cf::Default, key).map(|old| old.len());
+    let Some(len) = len.filter(|len| offset <= *len) else {
+        return OpResult::Failed(OpError::BeyondEnd);
+    };
+    let end = offset + bytes.len();
+    if end > VALUE_BYTES_MAX {
+        return OpResult::Failed(OpError::ValueTooLarge);
+    }
+
+    to.patch(Cf::Default, key, len, offset, bytes);
+    OpResult::Length(len.max(end) as u64)
 }
 
 fn owned(from: &WriteBatch<'_>, cf: Cf, key: &[u8]) -> Option<Bytes> {

@@ -37,7 +37,7 @@ fn each_operation_keeps_its_bytes_and_its_traits() {
     let keys = Op::Keys { pattern: k() };
 
     #[rustfmt::skip]
-    let all: [(Op, &[u8], &str); 21] = [
+    let all: [(Op, &[u8], &str); 22] = [
         (Op::Get { cf, key: k() }, b"\x01\x02\x01k", "Write read key"),
         (Op::Exists { cf, key: k() }, b"\x02\x02\x01k", "Write read key"),
         (Op::Length { cf, key: k() }, b"\x03\x02\x01k", "Write read key"),
@@ -57,6 +57,7 @@ fn each_operation_keeps_its_bytes_and_its_traits() {
         (check, b"\x11\x00\x01k\x01\x04long\x01\x02", "Default key"),
         (Op::unless_equal(k(), v()), b"\x12\x00\x01k\x01\x04long\x01", "Default key"),
         (Op::unwritten(k(), 7), b"\x13\x00\x01k\x01\x08\0\0\0\0\0\0\0\x07\x00", "Default key"),
+        (Op::Patch { key: k(), offset: 2, bytes: v() }, b"\x14\x00\x01k\x02\x04long", "Default key disk memory"),
         (Op::Watch { key: k(), token: -1 }, b"\x06\x03\x01k\x01", "Session key"),
         (keys, b"\x09\x03\x01k\x00\xff\xff\xff\xff\x0f\x00\x01", "Default read range"),
     ];

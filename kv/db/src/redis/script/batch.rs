@@ -307,9 +307,5 @@ fn commit(mut ops: Vec<Op>, workspace: &Workspace<'_, '_>) -> Request {
     ops.extend(workspace.checks());
     ops.extend(workspace.riders.iter().cloned());
     ops.extend(workspace.changes());
-
-    for (op, following) in ops.iter_mut().rev().zip(0..) {
-        op.set_dependent(following);
-    }
-    Request::new(ops)
+    Request::all_or_nothing(ops)
 }

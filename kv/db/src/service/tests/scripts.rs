@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use super::*;
+use crate::command::PIPELINE_VERSION;
 use crate::redis::script::workspace::Workspace;
 use crate::redis::script::{Pace, Script, Work};
 
@@ -128,4 +129,46 @@ fn a_stalled_script_goes_on_until_its_client_is_about_to_give_up() {
     });
     assert_eq!(reply(&stalled), "done");
     assert_eq!(abandoned.try_recv(), Ok(Err(Error::Contended)));
+}
+
+fn at_version(version: u32, leader: StoreId) -> Scene {
+    let scene = Scene::new(Some(leader));
+    scene.host.0.lock().first = Some(Region { version, ..region(RegionId::FIRST) });
+    scene
+}
+
+#[test]
+fn a_store_of_the_last_release_gets_no_program_that_it_would_misread() {
+    let mut ops = vec![Op::get("k")];
+    let args = vec!["INCRBYFLOAT".into(), "k".into(), "1".into()];
+    let scripts = vec![(Script::add_slot(&mut ops), Script::command(vec!["k".into()], args))];
+    let guards = Op::unchanged(&"k".into(), 7, /* has_existed */ true);
+    let guarded = Program::new(guards.chain([Op::get("k")]).collect(), Vec::new(), true);
+
+    for program in [Program::new(ops, scripts, false), guarded] {
+        for version in [PIPELINE_VERSION - 1, PIPELINE_VERSION] {
+            let scene = at_version(version, TWO);
+            scene.service.run_program(program.clone(), KvCallback::new(drop));
+            let is_sent = !scene.is_quiet();
+            assert_eq!(
+                [is_sent, scene.service.runs_mixed_programs()],
+                [version == PIPELINE_VERSION; 2]
+            );
+
+            scene.service.stop();
+            let queries = std::mem::take(&mut scene.host.0.lock().queries);
+            queries.into_iter().for_each(|query| query.fail(Refusal::ShuttingDown.into()));
+        }
+    }
+}
+
+#[test]
+fn no_patch_enters_the_log_before_all_stores_know_it() {
+    let patch = Op::Patch { key: "k".into(), offset: 0, bytes: "v".into() };
+    let old = at_version(PIPELINE_VERSION - 1, ME);
+    assert!(matches!(old.submit(patch.clone()).try_recv(), Ok(Err(Error::Rejected(_)))));
+
+    let new = at_version(PIPELINE_VERSION, ME);
+    new.submit(patch.clone());
+    assert_eq!(new.commit(), stamped(patch));
 }

@@ -233,7 +233,7 @@ fn is_quick(suite: &str) -> bool {
 fn package(suite: &str) -> &'static str {
     match suite {
         "scripts" | "stories" | "sim" | "regions" | "repairs" | "crashes" | "node" | "blind"
-        | "refute" => HARNESS,
+        | "refute" | "server" => HARNESS,
         "raftstore" => "raftstore",
         "kv" => "kv-db",
         _ => "raft",
@@ -506,8 +506,8 @@ impl Suites {
         let mut command = Command::new(&self.programs[suite]);
         command.args(arguments.split_whitespace());
         let mut dir = self.copy.workspace.clone();
-        let is_test = package(suite) != HARNESS;
-        if is_test {
+        let is_test = package(suite) != HARNESS || suite == "server";
+        if package(suite) != HARNESS {
             dir.push(match suite {
                 "kv" => "kv/db",
                 "raftstore" => suite,

@@ -47,6 +47,7 @@ pub(crate) fn runs(suite: &str, known: Option<&Caught>) -> Vec<String> {
         ("scripts", None) => vec!["tests/scripts".to_owned()],
         (_, Some(test)) => vec![format!("--exact {}", test.what)],
         ("node" | "blind", None) => vec!["example:: wrapped::".to_owned()],
+        ("server", None) => vec!["differential::pipelines::".to_owned()],
         (_, None) => vec![String::new()],
     }
 }

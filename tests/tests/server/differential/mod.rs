@@ -190,8 +190,9 @@ struct Outcome {
 /// Sends the commands of a case, and then reads and deletes all keys.
 fn run(server: &mut Connection, commands: &[Words]) -> Outcome {
     let mut replies = server.pipeline(commands);
-    let find = |name| commands.iter().position(|command| *command == words(name));
-    if let (Some(multi), Some(exec)) = (find("MULTI"), find("EXEC")) {
+    if let Some(exec) = commands.iter().position(|command| *command == words("EXEC"))
+        && let Some(multi) = commands[..exec].iter().rposition(|command| *command == words("MULTI"))
+    {
         let results = std::mem::take(&mut replies[exec].items);
         for (reply, result) in replies[multi + 1..exec].iter_mut().zip(results) {
             assert_eq!(std::mem::replace(reply, result).head, b"+QUEUED");

@@ -8,7 +8,8 @@
 //! 3. The others are sent again as one request.
 //!
 //! Deletes may make room, so whatever follows the first and the last of them gets another attempt.
-//! Only batches with scripts, and commands that are refused even after sifting, are sent one by one.
+//! Only batches with scripts in a full store, and commands that are refused even after sifting, are sent
+//! one by one.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -48,7 +49,7 @@ impl Pipeline {
             // The size of a script's request isn't known in advance.
             Remedy::Hopeless => self.has_scripts(),
             // Each part that is refused again has waited again.
-            _ => is_held(why) && self.parts.is_none() && !self.has_scripts(),
+            _ => is_held(why) && self.parts.is_none(),
         };
         is_limit && self.has_parts()
     }
@@ -62,7 +63,9 @@ impl Pipeline {
     /// Prepares the first request after a refusal. Returns whether there is one.
     pub(super) fn divide(&mut self, why: Error, to: &mut ReplyContext<'_>) -> bool {
         let stage = self.parts.as_ref().map(|parts| &parts.stage);
-        if self.has_scripts() || stage.is_some_and(|stage| *stage != Stage::AfterDeletes) {
+        if (self.has_scripts() && !is_held(&why))
+            || stage.is_some_and(|stage| *stage != Stage::AfterDeletes)
+        {
             return self.go_one_by_one();
         }
 
@@ -110,7 +113,9 @@ impl Pipeline {
 
         let mut commands = self.take_commands();
         for command in &mut commands {
-            if command.1.iter().filter(|op| !may_pass(op)).count() > 0 {
+            // What a script writes is unknown, and each further refusal would wait again.
+            let may_add = command.0.script().is_some() && is_write(command);
+            if command.1.iter().filter(|op| !may_pass(op)).count() > 0 || may_add {
                 *command = (ReplyStep::Ready(refusal.clone()), Vec::new());
             }
         }

@@ -41,14 +41,18 @@ pub(crate) fn answer<T: 'static>(
     spawn(async move { client.answer(procedure.await) });
 }
 
-/// Makes all requests, and then waits for their answers.
-pub(crate) async fn all<T>(replies: impl Iterator<Item = Reply<T>>) -> Vec<T> {
-    let replies = Vec::from_iter(replies);
+/// Waits for the answers to several requests.
+pub(crate) async fn all<T>(replies: Vec<Reply<T>>) -> Vec<T> {
     let mut answers = Vec::with_capacity(replies.len());
     for reply in replies {
         answers.push(reply.await);
     }
     answers
+}
+
+/// Like [`all`], but fails with the first error once all answers are there.
+pub(crate) async fn try_all(replies: Vec<Reply>) -> Answer<Vec<Response>> {
+    all(replies).await.into_iter().collect()
 }
 
 /// An error, with a sentence about its cause for Redis clients.
@@ -90,7 +94,7 @@ impl<T> Drop for Client<T> {
 }
 
 /// The result of something that is already under way. Dropping it only ignores that result.
-pub(crate) struct Reply<T = Answer>(oneshot::Receiver<T>);
+pub(crate) struct Reply<T = Answer>(Option<oneshot::Receiver<T>>);
 
 /// Completes a [`Reply`]. If it is dropped instead, so is a task that waits for nothing else.
 pub(crate) struct Done<T>(oneshot::Sender<T>);
@@ -99,7 +103,7 @@ impl<T> Reply<T> {
     pub(crate) fn of(start: impl FnOnce(Done<T>)) -> Reply<T> {
         let (sender, receiver) = oneshot::channel();
         start(Done(sender));
-        Reply(receiver)
+        Reply(Some(receiver))
     }
 }
 
@@ -120,10 +124,13 @@ impl<T> Future for Reply<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        match Pin::new(&mut self.0).poll(context) {
-            Poll::Ready(Ok(result)) => Poll::Ready(result),
-            Poll::Ready(Err(oneshot::Canceled)) | Poll::Pending => Poll::Pending,
+        match self.0.as_mut().map(|receiver| Pin::new(receiver).poll(context)) {
+            Some(Poll::Ready(Ok(result))) => return Poll::Ready(result),
+            // The receiver may still have the waker, which would keep the task alive.
+            Some(Poll::Ready(Err(oneshot::Canceled))) => self.0 = None,
+            Some(Poll::Pending) | None => {}
         }
+        Poll::Pending
     }
 }
 

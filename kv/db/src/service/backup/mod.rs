@@ -75,11 +75,12 @@ impl Backups {
         let deadline = context.now() + context.timing.backup;
         loop {
             // Reading the first region also brings the local directory up to date.
-            let why = match Reply::to(|done| context.snapshot(RegionId::FIRST, done)).await {
-                Ok(first) if !first.has_ledger() => return Ok(first.into()),
-                Ok(_) => match self.pin_views().await {
+            let first = Reply::to(|done| context.snapshot(RegionId::FIRST, done)).await;
+            let why = match first.map(|it| (!it.has_ledger()).then_some(it)) {
+                Ok(Some(only)) => return Ok(only.into()),
+                Ok(None) => match self.pin_views().await {
                     Ok(download) => return Ok(Backup(Source::Views(download))),
-                    Err(why) if why.allows_retry(true) => why,
+                    Err(why) if why.allows_retry(/* is_repeatable */ true) => why,
                     Err(why) => return Err(why.into()),
                 },
                 Err(why) if Remedy::of(&why) == Remedy::Reroute => why,

@@ -139,7 +139,7 @@ impl Repairs {
     /// Asks the survivors what they have, after they have fenced these stores.
     async fn survey(&self, survivors: BTreeSet<StoreId>, fence: &BTreeSet<StoreId>) -> Survey {
         let ask = |to: &StoreId| self.ask(&Question { fence: fence.clone(), ..Question::new(*to) });
-        let answers = task::all(survivors.iter().map(ask)).await;
+        let answers = task::all(survivors.iter().map(ask).collect()).await;
 
         let read = |answer: Answer| Inventory::of(answer?).map_err(invalid);
         Survey::new(self.context.store(), survivors.into_iter().zip(answers.into_iter().map(read)))

@@ -51,7 +51,7 @@ impl Router {
         // The beats take a while to show a failure, which is too long for locks on whole regions.
         if transaction.locks_regions() {
             let probe = |region| self.read_part((region, 0), Vec::new(), deadline);
-            if task::all(transaction.regions().map(probe)).await.iter().any(is_silence) {
+            if task::all(transaction.regions().map(probe).collect()).await.iter().any(is_silence) {
                 return Err(Refusal::Timeout.into());
             }
         }
@@ -77,7 +77,7 @@ impl Router {
                 Next::Aborted(why) => break Err(why),
                 Next::Ask(steps) if run.transaction.is_committing() => {
                     let ask = |(region, step)| context.ask(region, step, run.deadline);
-                    task::all(steps.into_iter().map(ask)).await
+                    task::all(steps.into_iter().map(ask).collect()).await
                 }
                 Next::Ask(steps) => self.ask_locks(&mut run, steps).await,
                 Next::Consent(region) => {
@@ -160,12 +160,9 @@ impl Router {
     /// Releases locks, and then forgets their record if there is one. After a failure, the leaders
     /// take over.
     pub(crate) async fn finish(&self, record: Option<Ticket>, releases: Vec<Release>) -> Answer {
-        let answers = task::all(releases.into_iter().map(|it| self.release(it))).await;
-        let failure = answers.into_iter().find(Result::is_err);
-        if let Some(id) = record.filter(|_| failure.is_none()) {
-            self.forget(id);
-        }
-        failure.unwrap_or(Ok(Response::default()))
+        task::try_all(releases.into_iter().map(|it| self.release(it)).collect()).await?;
+        record.into_iter().for_each(|id| self.forget(id));
+        Ok(Response::default())
     }
 
     fn release(&self, (Ticket { region, index }, verdict): Release) -> Reply {

@@ -80,9 +80,7 @@ impl Router {
             _ => return Ok(None),
         };
         let confirm = |region| Reply::to(|done| context.host.read(region, Query::barrier(done)));
-        for answer in task::all(distinct.into_iter().map(confirm)).await {
-            answer?;
-        }
+        task::try_all(distinct.into_iter().map(confirm).collect()).await?;
 
         let look = match before {
             Some(look) => context.is_unchanged(&look, ops, regions).then_some(look),
@@ -99,14 +97,13 @@ impl Router {
         for _ in 0..READ_ROUNDS_MAX {
             let read =
                 |it: &Share| self.read_part((it.region, it.version), it.ops.clone(), job.deadline);
-            let answers = task::all(shares.iter().map(read)).await;
+            let responses = task::try_all(shares.iter().map(read).collect()).await?;
 
             let unwrap = |(share, response): (&Share, Response)| {
                 Marked::of(response)
                     .filter(|it| it.results.len() == share.ops.len())
                     .ok_or_else(mismatch)
             };
-            let responses = answers.into_iter().collect::<Answer<Vec<_>>>()?;
             let now = shares.iter().zip(responses).map(unwrap).collect::<Answer<Vec<_>>>()?;
 
             let is_unchanged = |before: Vec<Marked>| {

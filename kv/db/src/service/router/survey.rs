@@ -123,7 +123,7 @@ impl Router {
                     Some(piece.clone()),
                 )
             };
-            let answers = task::all(pieces.iter().map(read)).await;
+            let answers = task::all(pieces.iter().map(read).collect()).await;
             for (piece, answer) in pieces.iter().zip(answers) {
                 let response = answer
                     .map_err(|why| self.explain(why, slice::from_ref(&walk.op), Some(piece)))?;

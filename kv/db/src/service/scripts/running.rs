@@ -424,8 +424,10 @@ impl Scripts {
             ids.push((RegionId::FIRST, !number));
         }
 
-        task::all(hashes.iter().map(|(region, keys)| self.set_fence((*region, number), keys)))
-            .await;
+        task::all(
+            hashes.iter().map(|(region, keys)| self.set_fence((*region, number), keys)).collect(),
+        )
+        .await;
         ids
     }
 

@@ -1,4 +1,5 @@
 use std::future::poll_fn;
+use std::sync::Barrier;
 use std::thread;
 
 use crossbeam::channel::{Receiver, bounded, unbounded};
@@ -51,21 +52,32 @@ fn no_wake_from_another_thread_is_lost() {
     });
 }
 
+/// In each round, one thread wakes the task just as another completes or drops its second reply.
 #[test]
 fn threads_that_race_to_wake_a_task_finish_it_once() {
     let rounds = (0..1000).map(|_| {
         let [(left, one), (right, other)] = [pair(), pair()];
-        let sum = async { Ok(all([one, other].into_iter()).await.into_iter().sum()) };
+        let sum = async { Ok(all(vec![one, other]).await.into_iter().sum()) };
         ((left, right), answers(sum))
     });
     let ((left, right), answers): ((Vec<_>, Vec<_>), Vec<_>) = rounds.unzip();
 
+    let start = &Barrier::new(2);
     thread::scope(|scope| {
-        for side in [left, right] {
-            scope.spawn(|| side.into_iter().for_each(|done| done.send(1)));
+        for (side, period) in [(left, 1), (right, 2)] {
+            scope.spawn(move || {
+                for (round, done) in side.into_iter().enumerate() {
+                    start.wait();
+                    if round % period == 0 { done.send(1) } else { drop(done) }
+                }
+            });
         }
     });
-    answers.into_iter().for_each(|it| assert_eq!(Vec::from_iter(it), [Ok(2)]));
+    for (answer, expected) in
+        answers.iter().zip([Ok(2), Err(Unknown::ShuttingDown.into())].iter().cycle())
+    {
+        assert_eq!(Vec::from_iter(answer.try_iter()), std::slice::from_ref(expected));
+    }
 }
 
 #[test]

@@ -463,7 +463,7 @@ impl EventLoop {
         let callback = self.callback(slot, serial);
         match connection.batch.take_region_command() {
             Some(command) => self.world.backend.change_regions(*command, callback),
-            None if connection.batch.has_scripts() => {
+            None if connection.batch.is_program() => {
                 self.world.backend.run_program(connection.batch.program(request), callback);
             }
             None => self.submissions.push((request, callback)),

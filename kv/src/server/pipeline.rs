@@ -276,8 +276,13 @@ impl Pipeline {
         Script::add_slot(&mut self.ops);
     }
 
-    pub(crate) fn has_scripts(&self) -> bool {
+    fn has_scripts(&self) -> bool {
         self.scripts > 0
+    }
+
+    /// Returns whether the next request is to become a [program](Pipeline::program).
+    pub(crate) fn is_program(&self) -> bool {
+        self.has_scripts() && !self.is_probing()
     }
 
     /// Adds the batch's scripts to its [request](Pipeline::request).
@@ -393,7 +398,7 @@ impl Pipeline {
 
         match answer {
             Ok(response) if is_undone(&response.results) && self.has_parts() => {
-                return self.go_one_by_one();
+                return self.go_in_parts();
             }
             Ok(response) => {
                 if let Some(step) = self.write(response, to) {

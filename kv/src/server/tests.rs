@@ -14,7 +14,8 @@ use proptest::prelude::*;
 use redis_protocol::{resp2, resp3};
 
 use super::*;
-use crate::answer::Error;
+use crate::answer::{Answer, Error};
+use crate::command::{OpError, OpResult, Response};
 use crate::limits;
 use crate::server::connection::Connection;
 use crate::server::state::ClientState;
@@ -237,6 +238,44 @@ fn a_command_on_all_keys_shares_no_request_with_a_write() {
         }
         assert_eq!(sizes, expected, "{pipeline}");
     }
+}
+
+/// Returns the operations of each request for a pipeline, and whether it is a program. The connection
+/// mixes scripts and plain commands, and its first request gets this answer.
+fn parts_after(pipeline: &str, first: Answer) -> Vec<(usize, bool)> {
+    let (mut world, mut connection, mut client) = unserved_connection();
+    let text = format!("{}DBSIZE;{pipeline};", "GET a;RENAME a b;".repeat(20)).replace(';', "\r\n");
+    client.write_all(text.as_bytes()).unwrap();
+    while world.counters.bytes_in < text.len() as u64 {
+        connection.can_read = true;
+        connection.read(&mut world, &mut [0; 1024]).unwrap();
+    }
+    while !connection.dispatch(&mut world, &mut Vec::new()).unwrap().ops[0].is_range() {
+        connection.complete(&mut world, Err(Error::StaleCommand), None);
+    }
+    connection.complete(&mut world, Err(Error::StaleCommand), None);
+
+    connection.dispatch(&mut world, &mut Vec::new()).unwrap();
+    let (mut parts, mut answer) = (Vec::new(), first);
+    while let Some(request) = connection.complete(&mut world, answer, None) {
+        parts.push((request.ops.len(), connection.batch.is_program()));
+        answer = Ok(Response { results: vec![OpResult::Value(None); request.ops.len()] });
+    }
+    parts
+}
+
+#[test]
+fn a_script_that_is_refused_while_memory_is_held_is_not_sent_again() {
+    let held = Error::MemoryHeld(kv_db::command::answer::MemoryHolder::Backup);
+    let parts = parts_after("RENAME a b;SET x 1;DEL c;GET d", Err(held));
+    assert_eq!(parts, [(1, false), (2, false)], "the probe, and then what adds nothing");
+}
+
+#[test]
+fn plain_commands_that_exceed_the_limits_of_a_program_go_first() {
+    let results = vec![OpResult::Failed(OpError::ResponseTooLarge); 5];
+    let parts = parts_after("SET a 1;GET b;RENAME a b;SET c 1;SET d 1", Ok(Response { results }));
+    assert_eq!(parts, [(2, false), (3, true)]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use crossbeam::channel::Receiver;
 use harness::cluster::Cluster;
+use harness::filter::{Drop, Which};
 use harness::sim::{Time, ms};
 use kv_db::redis::script::Script;
 use kv_db::{Answer, KvCallback, Op, OpResult, Program, Request};
@@ -343,4 +344,32 @@ fn the_leaders_wall_clock_does_not_decide_the_time_of_a_script() {
     let response = cluster.wait_for("the answer", |_| answer.try_recv().ok()).unwrap();
     assert!(matches!(numbers(&response.results)[..], [-1..=1, 59..=61]), "{response:?}");
     cluster.must_get("k", "v");
+}
+
+/// Returns a pipeline of a computed command on `hot`, and this operation.
+fn beside(op: Op) -> Program {
+    let (mut ops, args) = (Vec::new(), ["INCRBYFLOAT", "hot", "1"].map(Bytes::from));
+    let scripts =
+        vec![(Script::add_slot(&mut ops), Script::command(vec!["hot".into()], args.into()))];
+    Program::new([ops, vec![op]].concat(), scripts, /* is_transaction */ false)
+}
+
+#[test]
+fn plain_commands_get_their_own_results_and_trouble_from_a_shared_commit() {
+    let mut cluster = ready_cluster(1);
+    let [_, lost] = ["a", "x"].map(|key| cluster.must_split(key).id);
+    cluster.add_filter(Drop(Which::all().region(lost)));
+    // An idle leader only notices that at its next write.
+    cluster.route(STORES[0], Op::put("z", "lost").into());
+    cluster.run_for(ms(3000));
+
+    let key = |number| if number == 2 { "z".to_owned() } else { format!("n{number}") };
+    let call = |number| send(&mut cluster, STORES[0], &beside(Op::add(key(number), number)));
+    let answers: Vec<_> = (0..6).flat_map(call).collect();
+    cluster.wait_for("the answers", |_| answers.iter().all(Receiver::is_full).then_some(()));
+    for (answer, number) in answers.iter().zip(0..) {
+        let own = answer.recv().unwrap().ok().and_then(|mut it| it.results.pop());
+        assert_eq!(own, (number != 2).then_some(OpResult::Integer(number)));
+    }
+    cluster.heal();
 }

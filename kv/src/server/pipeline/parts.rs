@@ -38,7 +38,8 @@ enum Stage {
     /// After this error, with its reply.
     Probe(Error, Bytes),
     Sifted,
-    AfterDeletes,
+    /// Commands that have yet to be refused.
+    Rest,
     OneByOne,
 }
 
@@ -64,7 +65,7 @@ impl Pipeline {
     pub(super) fn divide(&mut self, why: Error, to: &mut ReplyContext<'_>) -> bool {
         let stage = self.parts.as_ref().map(|parts| &parts.stage);
         if (self.has_scripts() && !is_held(&why))
-            || stage.is_some_and(|stage| *stage != Stage::AfterDeletes)
+            || stage.is_some_and(|stage| *stage != Stage::Rest)
         {
             return self.go_one_by_one();
         }
@@ -76,7 +77,8 @@ impl Pipeline {
         let delete = if self.parts.is_none() { deletes.next() } else { deletes.next_back() };
         let delete = delete.filter(|_| !is_held(&why));
         let end = delete.and_then(|at| (at..commands.len()).find(|at| adds(&commands[*at])));
-        let later = commands.split_off(end.unwrap_or(commands.len()));
+        let mut later = commands.split_off(end.unwrap_or(commands.len()));
+        later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
 
         self.put_commands(commands);
         let needs_probe = lacks_memory(&why) && self.ops.iter().any(|op| old_value(op).is_some());
@@ -137,7 +139,7 @@ impl Pipeline {
             count =
                 asking.find(|(_, it)| is_first_alone || is_alone(it)).map_or(count, |(at, _)| at);
         } else {
-            parts.stage = Stage::AfterDeletes;
+            parts.stage = Stage::Rest;
         }
 
         self.put_commands(parts.later.drain(..count));
@@ -145,7 +147,24 @@ impl Pipeline {
         true
     }
 
-    pub(super) fn go_one_by_one(&mut self) -> bool {
+    /// Prepares the first request after one that has exceeded a limit from its start.
+    pub(super) fn go_in_parts(&mut self) -> bool {
+        // A program only does so in the plain commands before its first script.
+        let script = self.steps.iter().position(|step| step.script().is_some());
+        let Some(script) = script.filter(|at| self.steps[..*at].iter().any(|it| it.ops() > 0))
+        else {
+            return self.go_one_by_one();
+        };
+        let mut commands = self.take_commands();
+        let mut later = commands.split_off(script);
+        later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
+
+        self.put_commands(commands);
+        self.parts = Some(Box::new(Parts { stage: Stage::Rest, later }));
+        true
+    }
+
+    fn go_one_by_one(&mut self) -> bool {
         let mut later = self.take_commands();
         later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
         self.parts = Some(Box::new(Parts { stage: Stage::OneByOne, later }));

@@ -116,6 +116,10 @@ impl Backend for Memory {
         }
     }
 
+    fn runs_mixed_programs(&self) -> bool {
+        true
+    }
+
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         let query = Query::snapshot(EPOCH, callback);
         self.state.lock().machine.read(RegionId::FIRST, vec![query]);

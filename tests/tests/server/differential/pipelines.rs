@@ -95,7 +95,9 @@ fn prepare(cluster: &mut Cluster, rule: &str) {
     match rule {
         "$full" => {
             limit(cluster, None);
-            ["a", "b", "h", "p", "z"].into_iter().for_each(|key| cluster.must_put(key, "5"));
+            ["a", "b", "h", "kept", "p", "z"]
+                .into_iter()
+                .for_each(|key| cluster.must_put(key, "5"));
             limit(cluster, Some(0));
         }
         "$huge" => cluster.must_put("huge", vec![b'h'; VALUE_BYTES_MAX]),

@@ -171,7 +171,11 @@ impl Scripts {
         batch: &mut Batch,
     ) -> Option<(BTreeMap<Bytes, Found>, u64)> {
         let keys = batch.keys();
-        let Some(answer) = self.read_keys(&keys, batch.jobs[0].lane_keys == 0).await else {
+        let is_common = batch.jobs[0].lane_keys == 0 && self.context.shared.has_directory();
+        let needed =
+            BTreeSet::from_iter(batch.jobs.iter().filter(|_| is_common).flat_map(ScriptJob::needs));
+        let regions = Vec::from_iter(needed.into_iter().map(|key| self.region_of_key(key)));
+        let Some(answer) = self.read_keys(&keys, regions).await else {
             self.set_apart(batch);
             return None;
         };
@@ -202,21 +206,23 @@ impl Scripts {
         Some((found, now))
     }
 
-    /// Returns `None` if some key seems to be stuck, and the lane `is_common` to jobs that don't need it.
-    async fn read_keys(&self, keys: &BTreeSet<Bytes>, is_common: bool) -> Option<Answer> {
+    /// Returns `None` if a key seems to be stuck. `regions` has that of each key which could hold up the
+    /// jobs that don't need it.
+    async fn read_keys(&self, keys: &BTreeSet<Bytes>, regions: Vec<RegionId>) -> Option<Answer> {
+        let may_hold_up = regions.len() > 1;
+        if may_hold_up && self.context.is_any_down(regions) {
+            return None;
+        }
         if keys.is_empty() {
             return Some(Ok(Response::default()));
         }
-        let may_hold_up = keys.len() > 1 && is_common && self.context.shared.has_directory();
-        if !may_hold_up {
-            return Some(self.execute(batch::reads(keys)).await);
-        }
 
-        if self.context.is_any_down(Vec::from_iter(keys.iter().map(|it| self.region_of_key(it)))) {
-            return None;
+        let timeout = may_hold_up.then(|| self.context.timeout(self.context.timing.lock));
+        let mut reply = self.execute(batch::reads(keys));
+        match timeout {
+            Some(mut timeout) => timeout.wait(&mut reply).await,
+            None => Some(reply.await),
         }
-        let mut timeout = self.context.timeout(self.context.timing.lock);
-        timeout.wait(&mut self.execute(batch::reads(keys))).await
     }
 
     fn execute(&self, request: Request) -> Reply {
@@ -227,7 +233,7 @@ impl Scripts {
     /// same keys, and thus the same trouble.
     fn set_apart(self: &Arc<Self>, Batch { jobs, reads, .. }: &mut Batch) {
         for job in jobs.drain(..) {
-            let hash = job.task.keys.iter().map(|key| ledger::hash(key)).fold(0, u32::wrapping_add);
+            let hash = job.needs().map(|key| ledger::hash(key)).fold(0, u32::wrapping_add);
             self.add_job(ScriptJob {
                 lane_keys: hash.rotate_left(16).max(1),
                 reads: *reads,
@@ -382,7 +388,7 @@ impl Scripts {
             let Task { program, keys, .. } = &job.task;
             let home = || program.keys().first().map(|first| self.region_of_key(first));
             let has_lost = job.conflicts > 0 && keys.contains(key) && now < job.deadline;
-            has_lost && job.region != to && home() == Some(job.region)
+            has_lost && job.region != to && home() == Some(job.region) && self.may_send(program)
         };
 
         let before = batch.jobs.len();

@@ -485,7 +485,7 @@ impl Pipeline {
                 ReplyStep::Ready(answer) => to.output.raw(answer),
                 ReplyStep::Answer { shape: Reply::Watch { .. }, .. } => to.fail_watch(error),
                 ReplyStep::Answer { .. } | ReplyStep::Transaction(_) => {
-                    to.error(error, step.is_write())
+                    to.error(error, step.is_write());
                 }
                 ReplyStep::Encoded => {
                     let answer = crate::answer::encode(&Err(error.clone()));

@@ -11,6 +11,7 @@ use std::thread;
 use crossbeam::channel::{Sender, bounded, select, unbounded};
 use fastrand::Rng;
 use harness::cluster::Cluster;
+use harness::processes::LONG;
 use harness::sim::ms;
 use kv::server::{Backend, RedisOptions, RedisServer, StoreInfo};
 use kv_db::command::VALUE_BYTES_MAX;
@@ -114,8 +115,7 @@ fn serve(
 ) -> (Outcome, usize) {
     let (bridge, calls) = unbounded();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut options = RedisOptions::default();
-    options.answer_timeout = harness::processes::LONG;
+    let options = RedisOptions { answer_timeout: LONG, ..RedisOptions::default() };
     let server = RedisServer::new(listener, Arc::new(Bridge(bridge)), options).unwrap();
     let (address, stopper) = (server.address(), server.stopper());
     let server = thread::spawn(|| server.run());

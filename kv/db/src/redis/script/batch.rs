@@ -206,7 +206,7 @@ fn run_pipeline(program: &Program, workspace: &mut Workspace<'_, '_>, evaluate: 
         let (start, done, script) = (workspace.mark(), results.len(), stretch[0].1);
         match script {
             Some(script) => {
-                results.push(Some(OpResult::Value(Some(run_script(script, workspace, evaluate)))))
+                results.push(Some(OpResult::Value(Some(run_script(script, workspace, evaluate)))));
             }
             None => run_plain(stretch.iter().map(|(op, _)| *op), workspace, &mut results),
         }

@@ -51,7 +51,7 @@ pub(crate) fn shrink(commit: Request, watched: &[OpResult]) -> Request {
     for op in commit.ops {
         match (op.key().and_then(|key| olds.get(key)), op) {
             (Some((_, token)), Op::Check { key, .. }) => {
-                ops.extend(Op::unchanged(&key, *token, true))
+                ops.extend(Op::unchanged(&key, *token, true));
             }
             (Some((old, _)), Op::PutExpiring { key, value, expiry, .. })
                 if value.len() >= old.len() =>

@@ -80,7 +80,7 @@ impl Backups {
             let until = deadline.min(context.now() + context.timing.timeout);
             match self.ask_views(at, request, until).await {
                 Err(why) if why.is_unknown() => {
-                    context.pause(why, Duration::ZERO, deadline).await?
+                    context.pause(why, Duration::ZERO, deadline).await?;
                 }
                 answer => return answer,
             }

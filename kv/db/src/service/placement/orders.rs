@@ -75,7 +75,7 @@ impl Placement {
                 self.context.host.move_vote(RegionId::FIRST, from, to);
             }
             Order::Transfer { region, to } => {
-                self.router.transfer(region, to, KvCallback::new(drop))
+                self.router.transfer(region, to, KvCallback::new(drop));
             }
             Order::RegionBytes(bytes) => {
                 let change = Change::FitRegionBytes(bytes);

@@ -142,9 +142,7 @@ fn share_out(id: BatchId, outcome: Outcome, sizes: &[usize]) -> Vec<Lot> {
     };
 
     match outcome {
-        _ if is_shared && is_one_to_blame => {
-            divide(id, sizes).into_iter().map(Lot::Divided).collect()
-        }
+        _ if is_shared && is_one_to_blame => divide(id, sizes).map(Lot::Divided).collect(),
         Ok(Ok(Response { results })) if is_shared => {
             let mut results = results.into_iter();
             let own = |size: &usize| Response { results: results.by_ref().take(*size).collect() };

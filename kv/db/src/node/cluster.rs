@@ -143,12 +143,6 @@ impl<S: LocalStore> Cluster<S> {
         &self.stores
     }
 
-    /// Returns the network between the stores, which can drop messages.
-    #[must_use]
-    pub fn network(&self) -> &Network {
-        &self.network
-    }
-
     /// Executes an operation through the first store, and waits for its result.
     pub fn execute(&self, op: Op) -> Result<Option<OpResult>, ClusterError> {
         let response = wait(|callback| self.stores[0].service().execute([(op.into(), callback)]))?;

@@ -23,8 +23,9 @@ pub(super) struct Changes {
     pub(super) boundaries: Arc<Mutex<BTreeSet<Bytes>>>,
     /// A store has confirmed the leader zone.
     pub(super) has_leader_zone: Arc<Mutex<bool>>,
-    /// This store was chosen by hand to lead the first region, which overrides that zone.
-    pub(super) first_leader: Option<StoreId>,
+    /// The first region's leader was chosen by hand. The planner then leaves that region alone, even if
+    /// the chosen store leaves or fails.
+    pub(super) is_first_pinned: bool,
 }
 
 impl TroubleRun<'_> {

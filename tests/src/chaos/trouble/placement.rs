@@ -152,7 +152,7 @@ pub(super) fn judge_rest(
             cluster.judge_balance(region, judged)?;
         }
 
-        let is_chosen = region.id == RegionId::FIRST && changes.first_leader == Some(leader);
+        let is_chosen = region.id == RegionId::FIRST && changes.is_first_pinned;
         if *changes.has_leader_zone.lock() && !is_chosen {
             count(judged, "judged: zone of a leader");
             if cluster.is_led_from_afar(region, plan) {

@@ -91,7 +91,7 @@ impl TroubleRun<'_> {
             self.afflict(&[small], Ailment::Dead)?;
             self.run_for(GRACE)?;
         } else if self.has_vote(small) && self.rng.u8(..3) == 0 {
-            self.changes.first_leader = Some(small);
+            self.changes.is_first_pinned = true;
             self.ask("let the small store lead", |it| {
                 it.transfer(RegionId::FIRST, small, KvCallback::new(drop));
             })?;

@@ -130,7 +130,7 @@ proptest! {
                     let more = vec![at as u8; at % 300];
                     if let Some(value) = model.get_mut(&name(key)) {
                         value.extend(&more);
-                        tree.append(&name(key), &more);
+                        tree.patch(&name(key), (0, b""), &more);
                     }
                 }
                 Step::Remove(key) => {

@@ -149,7 +149,7 @@ fn evaluate_slowly(script: &Script, workspace: &mut Workspace<'_, '_>) -> Result
 fn run_slowly(tasks: &mut [Task]) -> (usize, Vec<Op>) {
     let outcome = batch::run(tasks, &input(), evaluate_slowly, &|| CLOCK.get());
     let Outcome::Done { responses, commit } = outcome else { panic!("keys are missing") };
-    let results = responses.iter().flat_map(|it| &it.results);
+    let results = responses.iter().flat_map(|it| &it.0).flatten();
     (results.filter(|it| it.exceeded().is_none()).count(), commit.unwrap_or_default().ops)
 }
 

@@ -388,12 +388,16 @@ fn a_nested_multi_does_not_break_the_transaction() {
 }
 
 #[test]
-fn a_transaction_is_one_request() {
+fn a_transaction_shares_its_request_unless_it_needs_the_connection() {
     let server = Running::start();
     let mut client = server.client();
     client.send("SET a 1\r\nMULTI\r\nSET b 2\r\nGET a\r\nEXEC\r\nGET b\r\n");
     client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n$1\r\n1\r\n$1\r\n2\r\n");
-    assert_eq!(server.memory.requests(), [(1, false), (2, false), (1, true)]);
+    assert_eq!(server.memory.requests(), [(4, false)]);
+
+    client.send("SET a 1\r\nMULTI\r\nSET b 2\r\nPING\r\nEXEC\r\nGET b\r\n");
+    client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+PONG\r\n$1\r\n2\r\n");
+    assert_eq!(server.memory.requests()[1..], [(1, false), (1, false), (1, true)]);
 }
 
 #[test]

@@ -174,6 +174,7 @@ fn script((sha, script): &(Sha, Script), reply: &Bytes, to: &mut ReplyContext<'_
     let mut writer = to.output.writer(to.version);
     let is_load = script.mode == Mode::Compile;
     if is_load && reply.is_empty() {
+        to.scripts.confirm(sha);
         return writer.string(sha);
     }
 

@@ -5,7 +5,7 @@
 //! that doesn't compile may also stay cached after `EVAL`, if the failed scripts of its pipeline or
 //! transaction exceed 128 KiB.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -21,6 +21,8 @@ pub(crate) struct ScriptCache {
     /// Each source, and the number of its last use.
     scripts: BTreeMap<Sha, (Bytes, u64)>,
     by_use: BTreeMap<u64, Sha>,
+    /// The cached scripts that are known to compile.
+    valid: BTreeSet<Sha>,
     uses: u64,
     bytes: usize,
 }
@@ -59,8 +61,20 @@ impl ScriptCache {
         Some(source.clone())
     }
 
+    /// Notes that a script has compiled, unless it has been forgotten meanwhile.
+    pub(crate) fn confirm(&mut self, sha: &Sha) {
+        if self.scripts.contains_key(sha) {
+            self.valid.insert(*sha);
+        }
+    }
+
+    pub(crate) fn is_confirmed(&self, sha: &Sha) -> bool {
+        self.valid.contains(sha)
+    }
+
     pub(crate) fn remove(&mut self, sha: &Sha) {
         if let Some((source, used)) = self.scripts.remove(sha) {
+            self.valid.remove(sha);
             self.by_use.remove(&used);
             self.bytes -= source.len();
         }
@@ -79,7 +93,10 @@ mod tests {
             let names: Vec<Sha> = (0..fitting).map(|number| cache.add(&source(number)).0).collect();
 
             assert!(cache.get(&names[0]).is_some());
+            names[..2].iter().for_each(|name| cache.confirm(name));
             cache.add(&source(fitting));
+            cache.confirm(&names[1]);
+            assert_eq!([0, 1, 2].map(|at| cache.is_confirmed(&names[at])), [true, false, false]);
             assert_eq!([0, 1, 2].map(|at| cache.get(&names[at]).is_some()), [true, false, true]);
             assert_eq!((cache.by_use.len(), cache.bytes), (fitting, fitting * bytes));
         }

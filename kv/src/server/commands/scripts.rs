@@ -76,9 +76,13 @@ pub(super) fn script(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failur
     match (&args[1], &args[2..]) {
         (name, [source]) if is(name, "LOAD") => {
             let (sha, source) = add(cache, source)?;
-            let (keys, args) = (Vec::new(), Vec::new());
-            let script = Script { mode: Mode::Compile, is_resp3: false, source, keys, args };
-            ctx.batch.script(sha, script);
+            if cache.is_confirmed(&sha) {
+                ctx.answer(|w| w.string(&sha));
+            } else {
+                let (keys, args) = (Vec::new(), Vec::new());
+                let script = Script { mode: Mode::Compile, is_resp3: false, source, keys, args };
+                ctx.batch.script(sha, script);
+            }
         }
         (name, names) if is(name, "EXISTS") => {
             let found: Vec<bool> = names.iter().map(|name| find(cache, name).is_ok()).collect();

@@ -42,7 +42,9 @@ fn must_fail(client: &mut Client, source: &str, expected: &str) {
 fn the_cache_only_has_scripts_that_compile() {
     with_client(|client| {
         client.ask(&format!("EVALSHA {ONE} 0"), NOSCRIPT);
-        client.ask("SCRIPT LOAD 'return 1'", &format!("$40 {ONE}"));
+        for _ in 0..2 {
+            client.ask("SCRIPT LOAD 'return 1'", &format!("$40 {ONE}"));
+        }
         client.ask(&format!("EVALSHA_RO {} 0", ONE.to_uppercase()), ":1");
         client.ask(&format!("SCRIPT EXISTS {ONE} x"), "*2 :1 :0");
         client.ask("SCRIPT FLUSH SYNC", "+OK");
@@ -50,7 +52,7 @@ fn the_cache_only_has_scripts_that_compile() {
         client.ask("EVAL 'return 1' 0", ":1");
         client.ask(&format!("EVALSHA {ONE} 0"), ":1");
 
-        for command in ["SCRIPT LOAD (", "EVAL ( 0"] {
+        for command in ["SCRIPT LOAD (", "SCRIPT LOAD (", "EVAL ( 0"] {
             client.send(format!("{command}\r\n"));
             assert!(client.line().starts_with("-ERR Error compiling script"));
             let sha = sha1_smol::Sha1::from("(").digest();

@@ -6,7 +6,7 @@
 
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::thread;
+use std::{iter, thread};
 
 use crossbeam::channel::{Sender, bounded, select, unbounded};
 use fastrand::Rng;
@@ -35,7 +35,7 @@ fn so_it_does_in_a_store_that_is_full() {
 
 #[test]
 fn so_it_does_with_replies_beyond_their_limit() {
-    check("$huge", 20, 4);
+    check("$huge", 12, 8);
 }
 
 #[test]
@@ -81,7 +81,11 @@ fn check(rule: &str, steps: usize, seeds: u64) {
 }
 
 fn generate(rule: &str, steps: usize, grammar: &Grammar, rng: &mut Rng) -> Vec<Words> {
-    let text = Vec::from_iter((0..steps).map(|_| grammar.expand(rule, rng))).join("|");
+    // Beside scripts, nearly every batch becomes a program, so some pipelines have none.
+    let has_scripts = rng.u8(..3) > 0;
+    let drawn = iter::repeat_with(|| grammar.expand(rule, rng));
+    let allowed = drawn.filter(|step| has_scripts || !step.contains("EVAL"));
+    let text = Vec::from_iter(allowed.take(steps)).join("|");
     text.replace("LARGE", &"large".repeat(14_000)).split('|').map(words).collect()
 }
 

@@ -1,7 +1,7 @@
 //! Tests that requests find a region that has just been split off, or has moved.
 
 use super::*;
-use crate::command::step::Step;
+use crate::command::step::{Step, Ticket};
 use crate::directory::tests::Book;
 use crate::machine::tests::rig::Rig;
 use crate::service::health::beat::{Beat, Lead};
@@ -104,4 +104,30 @@ fn a_replica_without_a_leader_asks_the_one_whose_beats_go_on() {
     tick();
     scene.answer_request(&done());
     assert_eq!(answer.try_recv(), Ok(done()));
+}
+
+/// Without its record, the remaining share of a committed transaction would be discarded.
+#[test]
+fn a_record_is_only_forgotten_once_each_share_is_finished() {
+    let refused = || Err(Refusal::Busy.into());
+    for answers in [[done(), done()], [refused(), done()], [done(), refused()]] {
+        let scene = Scene::new(Some(TWO));
+        let router = Arc::clone(&scene.service.router);
+        let ticket = |index| Ticket { region: RegionId::FIRST, index };
+        let releases = vec![(ticket(2), None), (ticket(3), None)];
+        task::spawn(async move { drop(router.finish(Some(ticket(1)), releases).await) });
+
+        let requests = std::mem::take(&mut scene.host.0.lock().requests);
+        assert_eq!(requests.len(), answers.len());
+        for ((from, id, _), answer) in requests.into_iter().zip(&answers) {
+            scene.service.on_reply(from, id, answer::encode(answer));
+        }
+        scene.service.router.tick();
+        if !answers.contains(&refused()) {
+            let (from, id, body) = scene.request();
+            assert!(body.ends_with(&Step::Forget(vec![1]).encode()));
+            scene.service.on_reply(from, id, answer::encode(&done()));
+        }
+        assert!(scene.is_quiet(), "{answers:?}");
+    }
 }

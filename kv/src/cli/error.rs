@@ -26,6 +26,8 @@ use crate::store::KvStartError;
 pub(crate) enum RunError {
     #[error("{}: {source}", path.display())]
     Password { path: PathBuf, source: io::Error },
+    #[error("{} is missing or empty. Write it, and start the service again", .0.display())]
+    NoOriginal(PathBuf),
     #[error("can't listen on {address}: {source}{}", listen_hint(source))]
     Listen { address: String, source: io::Error },
     #[error("{0}. Use --port to move the cluster to other ports")]
@@ -202,6 +204,7 @@ impl RunError {
     fn is_permanent(&self) -> bool {
         match self {
             RunError::Password { .. }
+            | RunError::NoOriginal(_)
             | RunError::Ports { .. }
             | RunError::ProcessLimit(_)
             | RunError::Tls(_)

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use raftstore::rate_limit::RateLimit;
 
 use super::output::Console;
+use super::systemd;
 use crate::text;
 
 /// Sends the log to `console`, unless the process already has a logger. The level can be changed
@@ -49,7 +50,11 @@ impl Log for Logger {
             }
         }
 
-        let message = text::one_line(&record.args().to_string());
+        let mut message = text::one_line(&record.args().to_string());
+        // Other levels report on the copies themselves, such as that a reload has found no change.
+        if record.level() <= Level::Warn {
+            message = systemd::name_originals(&message);
+        }
         // The libraries apply the same limit to a few warnings.
         let remark = if message.ends_with(&remark) { "" } else { &remark };
         let mut line = Record::builder();

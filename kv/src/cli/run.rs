@@ -69,7 +69,7 @@ fn carry_out(invocation: Invocation) -> ExitCode {
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
-            let text = one_line(&e.to_string());
+            let text = one_line(&super::systemd::name_originals(&e.to_string()));
             // That advice is for Redis clients, and the usage replaces it.
             let text = text.trim_end_matches(". Try CTL HELP.");
             let _ = errors.write_all(format!("raftkv: {text}\n{usage}").as_bytes());

@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -265,6 +266,46 @@ fn the_benchmark_never_asks_who_owns_a_socket() {
     let short = ["--clients", "1", "--duration", "0.1", "--warm-up", "0"];
     let (is_ok, calls) = trace(&[&[PROGRAM, "bench", "put"][..], &short].concat()).unwrap();
     assert!(is_ok && calls.contains("AF_INET") && !calls.contains("SOCK_DIAG"), "{calls}");
+}
+
+/// Starts one of two founders. Returns it with a function that takes its next message to systemd.
+fn start_notifying(
+    machines: &[Machine; 2],
+    id: usize,
+    election_timeout: &str,
+) -> (ChildProcess, impl Fn() -> Option<String> + use<>) {
+    let systemd = UnixDatagram::bind(machines[id - 1].at("notify")).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let peers = format!("1={},2={}", machines[0].address(1), machines[1].address(1));
+    let options = format!("--id {id} --peers {peers} --election-timeout {election_timeout}");
+    let store = machines[id - 1].run(&format!("NOTIFY_SOCKET=notify {AS_ROOT} {options}"));
+    (store, move || {
+        let mut message = [0; 64];
+        let length = systemd.recv(&mut message).ok()?;
+        String::from_utf8(message[..length].to_vec()).ok()
+    })
+}
+
+#[test]
+fn systemd_hears_of_a_start_once_there_is_a_leader() {
+    let machines = [Machine::new(), Machine::new()];
+    // Ten of these timeouts outlast the test, so only a leader can end the wait.
+    let (_store, message) = start_notifying(&machines, 1, "60s");
+    let address = machines[0].address(0).parse().unwrap();
+    let mut client = wait_for("the port", LONG, || RedisClient::open(address, LONG).ok()).unwrap();
+    let mut has_had_election = || !client.ask("INFO raft").text().contains("\nterm:0\r");
+    assert!(!has_had_election());
+
+    let _leader = start_notifying(&machines, 2, "500ms");
+    assert_eq!(wait_for("the message", LONG, message).unwrap(), "READY=1\n");
+    assert!(has_had_election());
+}
+
+#[test]
+fn systemd_hears_of_a_start_that_finds_no_quorum() {
+    let machines = [Machine::new(), Machine::new()];
+    let (_store, message) = start_notifying(&machines, 1, "100ms");
+    assert_eq!(wait_for("the message", LONG, message).unwrap(), "READY=1\n");
 }
 
 /// In a user namespace without a map, all accounts look alike.

@@ -24,6 +24,32 @@ build_commit() { # COMMIT PROGRAM
     rm -rf "$source"
 }
 
+# The changelog names the commit of each release, the latest first.
+last_release() { grep -m 1 -E '^Commit `[0-9a-f]+`' CHANGELOG.md | cut -d '`' -f 2; }
+
+last_program() { echo "$target/previous/raftkv-$(last_release)"; }
+
+# Fails, with a note, unless this clone has the last release, or a file that was built from it.
+has_last_release() { # FILE [ADVICE]
+    [ ! -f "$1" ] && ! git cat-file -e "$(last_release)^{commit}" 2>/dev/null || return 0
+    skip "this clone lacks the last release, $(last_release). To enable this, run \`git fetch --unshallow\`${2:-}"
+    return 1
+}
+
+build_last_release() { [ -x "$(last_program)" ] || build_commit "$(last_release)" "$(last_program)"; }
+
+# Puts the last release's Debian package beside its program. That release's own script builds it.
+package_last_release() {
+    local source=$notes/last-release package
+    package=$(realpath -m "$(last_program).deb")
+    [ ! -f "$package" ] || return 0
+    build_last_release
+    mkdir -p "$source/target/release"
+    git archive "$(last_release)" | tar -x -C "$source"
+    cp "$(last_program)" "$source/target/release/raftkv"
+    PATH=$PATH:$tools/bin CARGO_TARGET_DIR=$source/target "$source/kv/package/deb" --no-build --output "$package"
+}
+
 # The tests, with the programs in `target/debug`. These have the assertions that a release build omits.
 profile='test'
 build_tests() { cargo test --profile "$profile" --quiet --no-run; }

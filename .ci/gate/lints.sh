@@ -5,14 +5,14 @@ clippy() { cargo clippy --quiet "$@" -- -D warnings; }
 
 docs() { RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet; }
 
-# Lints and type-checks the library and the example for raftcheck.
+# Lints and type-checks the library and the example for raftcheck, and the checks in a guest.
 python() {
     local ruff=0.17.8 mypy=2.5.0
     python_packages python-lint-$ruff-$mypy ruff==$ruff mypy==$mypy || return 0
     local -x PYTHONPATH=$tools/python-lint-$ruff-$mypy
-    "$PYTHONPATH/bin/ruff" check --no-cache --target-version py310 tests/examples
-    "$PYTHONPATH/bin/ruff" format --no-cache --line-length 100 --check tests/examples
-    python3 -m mypy --strict --python-version 3.10 --cache-dir "$tools/mypy" tests/examples/*.py
+    "$PYTHONPATH/bin/ruff" check --no-cache --target-version py310 tests/examples tests/guest
+    "$PYTHONPATH/bin/ruff" format --no-cache --line-length 100 --check tests/examples tests/guest
+    python3 -m mypy --strict --python-version 3.10 --cache-dir "$tools/mypy" tests/examples/*.py tests/guest/*.py
 }
 
 # Lints and type-checks the scripts of the lab that its tsconfig.json lists, and lints three without types.

@@ -80,24 +80,15 @@ nemesis() {
 
 # The last release beside this one. PREVIOUS may name its program, which is otherwise built from Git.
 upgrade() {
-    local commit previous=${PREVIOUS:-}
+    local previous=${PREVIOUS:-}
     if [ -z "$previous" ]; then
-        commit=$(last_release)
-        previous=$target/previous/raftkv-$commit
-        if [ ! -x "$previous" ]; then
-            if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-                skip "this clone lacks the last release, $commit. To enable this, run \`git fetch --unshallow\`, or set PREVIOUS to its program"
-                return
-            fi
-            build_commit "$commit" "$previous"
-        fi
+        has_last_release "$(last_program)" ', or set PREVIOUS to its program' || return 0
+        build_last_release
+        previous=$(last_program)
     fi
     build_release
     program nemesis --program "$target/release/raftkv" --previous "$previous"
 }
-
-# The changelog names the commit of each release, the latest first.
-last_release() { grep -m 1 -E '^Commit `[0-9a-f]+`' CHANGELOG.md | cut -d '`' -f 2; }
 
 in_browser() { # SCRIPT PROGRAM
     noting_skips 'no Chromium.*' "$1" "$target/debug/lab" "$target/debug/$2"

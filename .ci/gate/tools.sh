@@ -17,6 +17,8 @@
 # - `raftcheck`, `python`, `go`: Python 3.10 with pip, and Go 1.19
 # - `licences`, which checks the licences and sources of the workspace's dependencies: `cargo-deny` or `micromamba`
 # - `workflow`: `actionlint` or `micromamba`
+# - `power`, `service`: Debian on x86-64, Python 3.10, and one run with `--install`, which puts QEMU and a kernel below `target`.
+#   `service` also needs `dpkg-dev`, and root for that run
 # - `crashes`, in part: the right to mount a tmpfs; without it, the tests leave out their full and read-only disks too
 #
 # Two extra checks only run if their folder is there. A release doesn't need them, so they never count as skipped:

@@ -39,7 +39,7 @@ pub(crate) enum RunError {
         .0.name, .0.bytes >> 10, .0.bytes_min() >> 10
     )]
     ProcessLimit(ProcessLimit),
-    #[error(transparent)]
+    #[error("{}{}", .0, directory_hint(.0))]
     Directory(#[from] DirectoryError),
     #[error("{source}{}", hint(source))]
     Start {
@@ -101,6 +101,15 @@ fn listen_hint(error: &io::Error) -> &'static str {
     }
 }
 
+fn directory_hint(error: &DirectoryError) -> &'static str {
+    match error {
+        DirectoryError::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+            CHOWN
+        }
+        _ => "",
+    }
+}
+
 fn restore_hint(error: &RestoreError) -> &'static str {
     match error {
         RestoreError::Start(error) => mixed_hint(error).unwrap_or_default(),
@@ -140,10 +149,7 @@ fn hint(error: &KvStartError) -> String {
             format!(". You need to {REPLACE}")
         }
         KvStartError::Identity { source: IdentityError::GivenUp(_), .. } => SAVE.to_owned(),
-        error if is_denied(error) => {
-            ". The directory and its files must belong to the store's user; `chown -R` gives them to it"
-                .to_owned()
-        }
+        error if is_denied(error) => CHOWN.to_owned(),
         KvStartError::Log { .. } | KvStartError::Checkpoint { .. } if error.is_damage() => damage_hint(),
         error if error.is_damage() => format!(". If you can't restore the files, {REPLACE}"),
         _ => String::new(),
@@ -160,6 +166,9 @@ fn damage_hint() -> String {
 fn is_log_damaged(error: &NodeError) -> bool {
     matches!(error, NodeError::Log(why) if matches!(**why, WalError::Corrupt { .. }))
 }
+
+const CHOWN: &str =
+    ". The directory and its files must belong to the store's user; `chown -R` gives them to it";
 
 const SAVE: &str = ". Disable its service, and move the directory aside. To save its data, run `raftkv recover \
                     DIR... --backup FILE --accept-loss` on the stores that were given up (see docs/server/recovery.md#rescue-data-from-a-store-that-was-given-up)";

@@ -268,6 +268,13 @@ fn the_benchmark_never_asks_who_owns_a_socket() {
     assert!(is_ok && calls.contains("AF_INET") && !calls.contains("SOCK_DIAG"), "{calls}");
 }
 
+#[test]
+fn a_directory_that_the_store_cannot_enter_gets_advice() {
+    let Some(machine) = Machine::with_owner(0) else { return };
+    fs::set_permissions(machine.at("data"), Permissions::from_mode(0o700)).unwrap();
+    machine.refuses(AS_USER, "chown -R");
+}
+
 /// Starts one of two founders. Returns it with a function that takes its next message to systemd.
 fn start_notifying(
     machines: &[Machine; 2],

@@ -27,7 +27,12 @@ fn no_wake_from_another_thread_is_lost() {
     const THREADS: usize = 4;
     let (orders, work) = bounded::<Done<usize>>(0);
     let (report, reports) = unbounded();
-    let serve = || work.iter().for_each(|done| report.send(done.send(1)).unwrap());
+    let serve = || {
+        for done in &work {
+            done.send(1);
+            report.send(()).unwrap();
+        }
+    };
 
     thread::scope(|scope| {
         (0..THREADS).for_each(|_| drop(scope.spawn(serve)));

@@ -14,6 +14,7 @@ use super::crowd::{Client, key_in};
 use super::truth::Ailment;
 use super::{GRACE, STEP, TroubleRun, count};
 use crate::cluster::ClusterBackend as _;
+use crate::sim::NetOptions;
 use crate::time::{Time, ms};
 
 pub(super) const MEMORY_MAX: u64 = 512 << 10;
@@ -46,7 +47,11 @@ impl TroubleRun<'_> {
         self.truth.excuse_for(4 * GRACE);
 
         let mut crowd = [Client::writing(through, &[&key_in(region, "light")]).paced(STEP)];
+        // Two slow messages in one request would take as long as the limit allows.
+        let net = self.run.sim()?.world().net().options().clone();
+        self.run.sim()?.world_mut().set_net(NetOptions { slow_permille: 0, ..net.clone() });
         self.stall_beside(late, &mut crowd)?;
+        self.run.sim()?.world_mut().set_net(net);
         count(&mut self.run.chaos.injected, "judged: beside a late store");
         if let latency @ LATENCY_MAX.. = crowd[0].longest() {
             self.object(format!("a client waits for a late store: {latency} us for {late:?}"))?;

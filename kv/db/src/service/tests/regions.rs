@@ -1,7 +1,7 @@
 //! Tests that requests find a region that has just been split off, or has moved.
 
 use super::*;
-use crate::command::step::{Step, Ticket};
+use crate::command::step::{Scope, Step, Ticket};
 use crate::directory::tests::Book;
 use crate::machine::tests::rig::Rig;
 use crate::service::health::beat::{Beat, Lead};
@@ -130,4 +130,26 @@ fn a_record_is_only_forgotten_once_each_share_is_finished() {
         }
         assert!(scene.is_quiet(), "{answers:?}");
     }
+}
+
+#[test]
+fn a_follower_that_catches_up_waits_for_the_lock_on_the_first_region() {
+    let (mut rig, ..) = Rig::halves();
+    let (lock, _) = rig.try_lock(RegionId::FIRST, None, Scope::Region, Request::default()).unwrap();
+    let host = Arc::new(Fake(Mutex::new(Seen { leader: Some(TWO), ..Seen::default() })));
+    let service = KvService::new(host.clone(), ServiceOptions::new(&mut rig.leader, 7));
+    let confirm = || {
+        let queries = std::mem::take(&mut host.0.lock().queries);
+        queries.into_iter().for_each(|query| assert!(query.confirmed(RegionId::FIRST).is_none()));
+    };
+
+    let (callback, answer) = KvCallback::pair();
+    service.router.serve_relayed(&Bytes::new(), Duration::MAX, callback);
+    confirm();
+    assert!(answer.is_empty(), "{:?}", answer.try_recv());
+
+    rig.finish(lock, None);
+    service.tick();
+    confirm();
+    assert!(matches!(answer.try_recv(), Ok(Ok(_))));
 }

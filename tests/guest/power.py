@@ -174,7 +174,11 @@ def full_disk(stores: Stores) -> Plan:
     )
 
     first = recording.now()
-    stores.until("a refusal", lambda: is_full(stores))
+    try:
+        stores.until("a refusal", lambda: is_full(stores))
+    except Failure:
+        if survives or not stores.has_exited() or "No space left" not in stores.logs():
+            raise
     events: dict[str, Sequence[int]] = {"the last writes": since(recording, first)}
     if survives:
         first = recording.now()
@@ -212,15 +216,13 @@ def small_writes(stores: Stores) -> Plan:
 
 
 def is_full(stores: Stores) -> bool:
-    """Writes until an error. Returns true if the store has refused for lack of space, or ended."""
+    """Writes until an error. Returns true if the store has refused for lack of space."""
     try:
         with stores.connect() as connection:
             while True:
                 stores.write_one(connection)
     except Refused as error:
-        return str(error).startswith("OOM") or "No space left" in stores.logs()
-    except ConnectionError:
-        return "No space left" in stores.logs()
+        return str(error).startswith("OOM")
 
 
 def found(stores: Stores) -> int:

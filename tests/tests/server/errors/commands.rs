@@ -152,8 +152,10 @@ fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     assert_eq!(client.ask("MULTI").text(), "OK");
     told.note("EXEC", client.ask("EXEC"), "EXECABORT Transaction discarded because an earlier");
     assert_eq!(client.ask("WATCH word").text(), "OK");
-    let long = (0..65).fold("WATCH".to_owned(), |line, key| format!("{line} {key:065000}"));
-    told.note("WATCH of long keys", client.ask(&long), "ERR watched keys have more");
+    let keys = (0..65).map(|key| format!("{key:065000}"));
+    let long: Vec<String> = ["WATCH".to_owned()].into_iter().chain(keys).collect();
+    let long: Vec<&[u8]> = long.iter().map(String::as_bytes).collect();
+    told.note("WATCH of long keys", client.call(&long).unwrap(), "ERR watched keys have more");
     assert_eq!(client.ask("MULTI").text(), "OK");
     told.note("MULTI", client.ask("MULTI"), "ERR MULTI calls can not be nested");
     told.note("WATCH k", client.ask("WATCH k"), "ERR WATCH inside MULTI is not allowed");

@@ -70,6 +70,7 @@ const UNSEEN: &[(&str, &str)] = &[
         "TRYAGAIN there is no leader yet; nothing was done. {cause}",
         "the test of a missing founder causes it",
     ),
+    ("the patch starts beyond the end of the value", "the server only patches what it has checked"),
     ("only read-only requests can be used as queries", "the server never sends writes as queries"),
     (
         "it is unknown whether the command took effect: {0}",

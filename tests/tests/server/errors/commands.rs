@@ -152,10 +152,9 @@ fn transactions(told: &SeenErrors, client: &mut RedisClient) {
     assert_eq!(client.ask("MULTI").text(), "OK");
     told.note("EXEC", client.ask("EXEC"), "EXECABORT Transaction discarded because an earlier");
     assert_eq!(client.ask("WATCH word").text(), "OK");
-    let keys = (0..65).map(|key| format!("{key:065000}"));
-    let long: Vec<String> = ["WATCH".to_owned()].into_iter().chain(keys).collect();
-    let long: Vec<&[u8]> = long.iter().map(String::as_bytes).collect();
-    told.note("WATCH of long keys", client.call(&long).unwrap(), "ERR watched keys have more");
+    let mut watch = |key: u8| client.call(&[&b"WATCH"[..], &vec![key; 65_000]]).unwrap();
+    assert!((0..64).all(|key| watch(key).is_ok()));
+    told.note("WATCH of long keys", watch(64), "ERR watched keys have more");
     assert_eq!(client.ask("MULTI").text(), "OK");
     told.note("MULTI", client.ask("MULTI"), "ERR MULTI calls can not be nested");
     told.note("WATCH k", client.ask("WATCH k"), "ERR WATCH inside MULTI is not allowed");

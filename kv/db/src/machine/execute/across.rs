@@ -26,11 +26,14 @@ impl Found {
 
         let (mut results, mut deadlines) =
             (Vec::with_capacity(reads.len()), Vec::with_capacity(reads.len()));
+        // Before its first split, the first region has neither facts nor locks. Beside another region,
+        // such a replica is outdated.
+        let needs_facts = reads.iter().any(|(_, id, _)| *id != RegionId::FIRST);
         let mut space = Space::new();
         for read @ &(op, id, ReadTime { now, .. }) in reads {
             let (state @ &RegionState { ref region, time, .. }, data) = from.find(id)?;
             let deadline = data.expiry(op.key()?).filter(|at| time < *at);
-            is_readable(read, deadline, state, data).then_some(())?;
+            is_readable(read, deadline, state, data, needs_facts).then_some(())?;
 
             let mut budget =
                 ReadBudget { now: now.max(time), space, ..ReadBudget::new(region, time) };
@@ -44,7 +47,9 @@ impl Found {
     /// Returns whether another look would find the same, provided that no key was written.
     pub(crate) fn still_holds(&self, reads: &[KeyRead<'_>], from: &Content) -> bool {
         reads.iter().zip(&self.deadlines).all(|(read, deadline)| {
-            from.find(read.1).is_some_and(|(state, data)| is_readable(read, *deadline, state, data))
+            from.find(read.1).is_some_and(|(state, data)| {
+                is_readable(read, *deadline, state, data, /* needs_facts */ true)
+            })
         })
     }
 }
@@ -54,10 +59,11 @@ fn is_readable(
     deadline: Option<u64>,
     state: &RegionState,
     data: &RegionData,
+    needs_facts: bool,
 ) -> bool {
     let is_free =
         |facts| check_locks(facts, [op.borrowed()].into_iter(), &state.region, data).is_ok();
     op.key().is_some_and(|key| state.region.contains(key))
         && deadline.is_none_or(|at| at > state.time.max(time.expired_by.unwrap_or(0)))
-        && Facts::of(data).is_some_and(is_free)
+        && Facts::of(data).map_or(!needs_facts, is_free)
 }

@@ -42,6 +42,8 @@ pub(crate) struct Task {
 #[derive(Debug)]
 pub(crate) struct Input {
     pub(crate) found: BTreeMap<Bytes, Found>,
+    /// They may have been outdated even then, so only a commit can make the responses hold.
+    pub(crate) is_guess: bool,
     /// That moment, in milliseconds since 1970.
     pub(crate) now: u64,
     /// See [`Workspace::time_of_day`].
@@ -152,7 +154,7 @@ pub(crate) fn run<'t>(
         if workspace.has_missed {
             return Outcome::Missed;
         }
-        let must_commit = workspace.needs_commit() || !guards.is_empty();
+        let must_commit = workspace.needs_commit() || !guards.is_empty() || input.is_guess;
         Outcome::Done { responses, commit: must_commit.then(|| commit(guards, &workspace)) }
     })
 }

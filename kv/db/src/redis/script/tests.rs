@@ -62,7 +62,7 @@ fn input() -> Input {
         ("p".into(), found(Some("x"), -1, -1)),
         ("none".into(), found(None, -2, -2)),
     ]);
-    Input { found, now: NOW, time_of_day: 0, memory_max: u64::MAX }
+    Input { found, is_guess: false, now: NOW, time_of_day: 0, memory_max: u64::MAX }
 }
 
 fn check(key: &'static str, dependent: u32) -> Op {

@@ -52,6 +52,13 @@ impl Batch {
         *conflicts == 0 && !task.program.guards().iter().any(|op| matches!(op, Op::Check { .. }))
     }
 
+    /// Returns whether its first run may do with a [guess](Scripts::guess). Other batches have their
+    /// read confirmed, so they are refused if this store has lost its majority, and need no log entry.
+    fn may_guess(&self) -> bool {
+        self.reads == 0
+            && self.jobs.iter().all(|job| job.conflicts == 0 && job.task.program.tends_to_commit())
+    }
+
     /// Answers the first jobs, given the results of their riders. The others have not run.
     fn answer(&mut self, responses: Vec<Draft>, mut riders: impl Iterator<Item = OpResult>) {
         for (job, draft) in self.jobs.drain(..responses.len()).zip(responses) {
@@ -136,8 +143,12 @@ impl Scripts {
         fences: &mut Vec<FenceId>,
     ) -> Next {
         loop {
-            let Some((found, now)) = self.read_batch(batch).await else { return Next::NextTick };
-            match self.run_on_worker(batch, found, now).await {
+            let guess = batch.may_guess().then(|| self.guess(&batch.keys())).flatten();
+            let is_guess = guess.is_some();
+            let Some((found, now)) = self.read_batch(batch, guess).await else {
+                return Next::NextTick;
+            };
+            match self.run_on_worker(batch, found, is_guess, now).await {
                 _ if batch.jobs.is_empty() => return Next::AtOnce,
                 Outcome::Missed if batch.reads < READS_MAX => {
                     if !self.lanes.lock().claim(lane, &batch.jobs) {
@@ -165,17 +176,33 @@ impl Scripts {
         }
     }
 
+    /// Reads keys that this store leads, without asking a majority. That saves a round trip, and
+    /// the checks of the commit show whether the values were current.
+    fn guess(&self, keys: &BTreeSet<Bytes>) -> Option<Response> {
+        let (context, request) = (&self.context, batch::reads(keys));
+        let regions = request.ops.iter().filter_map(Op::key).map(|key| self.region_of_key(key));
+        let regions = Vec::from_iter(regions);
+
+        let leads = |id| context.status(id).is_ok_and(|it| it.leader == Some(context.store()));
+        let leads_all = regions.chunk_by(PartialEq::eq).all(|same| leads(same[0]));
+        if keys.is_empty() || request.is_long(|| 0) || !leads_all {
+            return None;
+        }
+        Some(Response { results: context.look(&request.ops, &regions)?.found.results })
+    }
+
     /// Returns the keys and the time of day, or `None` if the batch can't run now.
     async fn read_batch(
         self: &Arc<Self>,
         batch: &mut Batch,
+        guess: Option<Response>,
     ) -> Option<(BTreeMap<Bytes, Found>, u64)> {
         let keys = batch.keys();
         let is_common = batch.jobs[0].lane_keys == 0 && self.context.shared.has_directory();
         let needed =
             BTreeSet::from_iter(batch.jobs.iter().filter(|_| is_common).flat_map(ScriptJob::needs));
         let regions = Vec::from_iter(needed.into_iter().map(|key| self.region_of_key(key)));
-        let Some(answer) = self.read_keys(&keys, regions).await else {
+        let Some(answer) = self.read_keys(&keys, regions, guess).await else {
             self.set_apart(batch);
             return None;
         };
@@ -208,13 +235,18 @@ impl Scripts {
 
     /// Returns `None` if a key seems to be stuck. `regions` has that of each key which could hold up the
     /// jobs that don't need it.
-    async fn read_keys(&self, keys: &BTreeSet<Bytes>, regions: Vec<RegionId>) -> Option<Answer> {
+    async fn read_keys(
+        &self,
+        keys: &BTreeSet<Bytes>,
+        regions: Vec<RegionId>,
+        guess: Option<Response>,
+    ) -> Option<Answer> {
         let may_hold_up = regions.len() > 1;
         if may_hold_up && self.context.is_any_down(regions) {
             return None;
         }
-        if keys.is_empty() {
-            return Some(Ok(Response::default()));
+        if keys.is_empty() || guess.is_some() {
+            return Some(Ok(guess.unwrap_or_default()));
         }
 
         let timeout = may_hold_up.then(|| self.context.timeout(self.context.timing.lock));
@@ -265,6 +297,7 @@ impl Scripts {
         self: &Arc<Self>,
         batch: &mut Batch,
         found: BTreeMap<Bytes, Found>,
+        is_guess: bool,
         now: u64,
     ) -> Outcome {
         let time_of_day = *batch.time_of_day.get_or_insert(now);
@@ -274,7 +307,7 @@ impl Scripts {
             let work = move || {
                 scripts.refuse_late(&mut lent.jobs);
                 let memory_max = scripts.memory_for(pace);
-                let input = Input { found, now: now / 1000, time_of_day, memory_max };
+                let input = Input { found, is_guess, now: now / 1000, time_of_day, memory_max };
                 let outcome = scripts.run_jobs(&mut lent, &input);
                 done.send((lent, outcome));
             };

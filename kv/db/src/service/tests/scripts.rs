@@ -131,6 +131,33 @@ fn a_stalled_script_goes_on_until_its_client_is_about_to_give_up() {
     assert_eq!(abandoned.try_recv(), Ok(Err(Error::Contended)));
 }
 
+#[test]
+fn a_pipeline_that_skips_the_read_index_is_only_answered_after_its_checks() {
+    let scene = Scene::with(Some(ME), |options| {
+        options.interpreter.evaluate = |script, workspace| {
+            let read = Op::get(script.keys[0].clone());
+            workspace.execute(&read, &mut workspace.budget(), &mut Cancelled::default());
+            Ok(Bytes::new())
+        };
+    });
+    // Nothing here writes, and the script has fetched the key of the plain command.
+    let mut program = Program::eval("", vec!["k".into()], Vec::new());
+    program.ops.push(Op::get("k"));
+    let (callback, answer) = KvCallback::pair();
+    scene.service.run_program(program, callback);
+    assert!(answer.is_empty() && scene.host.0.lock().queries.is_empty());
+
+    let Proposal { body, callback, .. } = scene.proposal();
+    let check = Op::Check { key: "k".into(), value: None, expires: -2, dependent: 0 };
+    assert_eq!(Request::decode(&body).unwrap().ops, [check]);
+
+    // The value was outdated. The next run has a linearizable read, which is all that it needs.
+    callback.answer(Ok(Response { results: vec![OpResult::Exists(false)] }));
+    assert!(answer.is_empty());
+    scene.confirm();
+    assert!(answer.try_recv().unwrap().is_ok() && scene.is_quiet());
+}
+
 fn at_version(version: u32, leader: StoreId) -> Scene {
     let scene = Scene::new(Some(leader));
     scene.host.0.lock().first = Some(Region { version, ..region(RegionId::FIRST) });

@@ -217,20 +217,11 @@ fn on_a_drive(set: impl Fn(&mut StoreOptions)) -> (ServerCluster, SimDisk) {
     (cluster, drive)
 }
 
-/// Checks that a full disk rejects writes immediately, but still accepts deletes, and that clients
-/// get an error if there are too many of them.
+/// Checks that a full disk rejects writes, but still accepts deletes, and that clients get an error if
+/// there are too many of them. No room comes meanwhile, so a store that waited for it would time out.
 pub(crate) fn a_disk_without_room(told: &SeenErrors) {
-    // A busy machine can make a reply late, but a store that waits for room does so each time.
-    (0..3).find_map(|_| fill_a_disk(told)).expect("all replies come in time");
-}
-
-/// Returns `None` if a reply is late.
-fn fill_a_disk(told: &SeenErrors) -> Option<()> {
     const STORE: StoreId = StoreId(1);
-    let (cluster, drive) = on_a_drive(|options| {
-        options.server.answer_timeout = Duration::from_millis(200);
-        options.server.clients_max = 2;
-    });
+    let (cluster, drive) = on_a_drive(|options| options.server.clients_max = 2);
     let mut client = cluster.client(STORE);
     let mut other = cluster.client(STORE);
     assert_eq!(client.ask("PING").text(), "PONG");
@@ -239,8 +230,7 @@ fn fill_a_disk(told: &SeenErrors) -> Option<()> {
     told.note("connect", third.reply().unwrap(), "ERR max number of clients reached");
     assert!(third.is_closed());
 
-    let in_time = |it: RedisReply| (!it.is_error("UNKNOWN there was no result")).then_some(it);
-    assert_eq!(in_time(client.ask("SET k v"))?.text(), "OK");
+    assert_eq!(client.ask("SET k v").text(), "OK");
     drive.set_capacity(Some(drive.used()));
     // The log may not have prepared its next file yet, in which case even the first
     // write is refused.
@@ -249,11 +239,10 @@ fn fill_a_disk(told: &SeenErrors) -> Option<()> {
         let reply = client.call(&[&b"SET"[..], b"k", &value]).unwrap();
         (!reply.is_ok()).then_some(reply)
     });
-    told.note("SET", in_time(refused)?, "OOM the disk of store 1 is full; nothing was done. ");
-    assert_eq!(in_time(client.ask("DEL k"))?.text(), "1", "that makes room");
+    told.note("SET", refused, "OOM the disk of store 1 is full; nothing was done. ");
+    assert_eq!(client.ask("DEL k").text(), "1", "that makes room");
     drive.set_capacity(None);
     until("room", || client.ask("SET k v").is_ok().then_some(()));
-    Some(())
 }
 
 /// A store exceeds its memory limit, and a client exceeds its share.

@@ -154,7 +154,8 @@ pub(crate) fn run<'t>(
         if workspace.has_missed {
             return Outcome::Missed;
         }
-        let must_commit = workspace.needs_commit() || !guards.is_empty() || input.is_guess;
+        let is_unconfirmed = input.is_guess && !responses.is_empty();
+        let must_commit = workspace.needs_commit() || !guards.is_empty() || is_unconfirmed;
         Outcome::Done { responses, commit: must_commit.then(|| commit(guards, &workspace)) }
     })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftstore::store::RegionStatus;
 use raftstore::{Refusal, RegionId};
 
 use super::lanes::LaneId;
@@ -52,13 +53,6 @@ impl Batch {
         *conflicts == 0 && !task.program.guards().iter().any(|op| matches!(op, Op::Check { .. }))
     }
 
-    /// Returns whether its first run may do with a [guess](Scripts::guess). Other batches have their
-    /// read confirmed, so they are refused if this store has lost its majority, and need no log entry.
-    fn may_guess(&self) -> bool {
-        self.reads == 0
-            && self.jobs.iter().all(|job| job.conflicts == 0 && job.task.program.tends_to_commit())
-    }
-
     /// Answers the first jobs, given the results of their riders. The others have not run.
     fn answer(&mut self, responses: Vec<Draft>, mut riders: impl Iterator<Item = OpResult>) {
         for (job, draft) in self.jobs.drain(..responses.len()).zip(responses) {
@@ -75,6 +69,15 @@ impl Batch {
             self.jobs.drain(..).for_each(|job| job.callback.answer(Err(why.clone())));
         }
     }
+}
+
+/// The keys of a batch at one moment.
+pub(super) struct Reading {
+    pub(super) found: BTreeMap<Bytes, Found>,
+    /// That moment, in microseconds since 1970.
+    pub(super) now: u64,
+    /// For a [guess](super::guess), the region as this store has led it.
+    pub(super) guessed_as: Option<RegionStatus>,
 }
 
 /// When a lane runs its next batch.
@@ -143,12 +146,9 @@ impl Scripts {
         fences: &mut Vec<FenceId>,
     ) -> Next {
         loop {
-            let guess = batch.may_guess().then(|| self.guess(&batch.keys())).flatten();
-            let is_guess = guess.is_some();
-            let Some((found, now)) = self.read_batch(batch, guess).await else {
-                return Next::NextTick;
-            };
-            match self.run_on_worker(batch, found, is_guess, now).await {
+            let Some(reading) = self.read_batch(batch).await else { return Next::NextTick };
+            let guessed_as = reading.guessed_as.clone();
+            match self.run_on_worker(batch, reading).await {
                 _ if batch.jobs.is_empty() => return Next::AtOnce,
                 Outcome::Missed if batch.reads < READS_MAX => {
                     if !self.lanes.lock().claim(lane, &batch.jobs) {
@@ -170,39 +170,26 @@ impl Scripts {
                 Outcome::Done { responses, commit: Some(request) } => {
                     let request =
                         if batch.may_watch() { self.shrink(request).await } else { request };
-                    return self.commit_batch(batch, request, responses, fences).await;
+                    return self.commit_batch(batch, request, guessed_as, responses, fences).await;
                 }
             }
         }
     }
 
-    /// Reads keys that this store leads, without asking a majority. That saves a round trip, and
-    /// the checks of the commit show whether the values were current.
-    fn guess(&self, keys: &BTreeSet<Bytes>) -> Option<Response> {
-        let (context, request) = (&self.context, batch::reads(keys));
-        let regions = request.ops.iter().filter_map(Op::key).map(|key| self.region_of_key(key));
-        let regions = Vec::from_iter(regions);
-
-        let leads = |id| context.status(id).is_ok_and(|it| it.leader == Some(context.store()));
-        let leads_all = regions.chunk_by(PartialEq::eq).all(|same| leads(same[0]));
-        if keys.is_empty() || request.is_long(|| 0) || !leads_all {
-            return None;
+    /// Returns `None` if the batch can't run now.
+    async fn read_batch(self: &Arc<Self>, batch: &mut Batch) -> Option<Reading> {
+        if batch.reads == 0
+            && let guess @ Some(_) = self.guess(&batch.jobs)
+        {
+            return guess;
         }
-        Some(Response { results: context.look(&request.ops, &regions)?.found.results })
-    }
 
-    /// Returns the keys and the time of day, or `None` if the batch can't run now.
-    async fn read_batch(
-        self: &Arc<Self>,
-        batch: &mut Batch,
-        guess: Option<Response>,
-    ) -> Option<(BTreeMap<Bytes, Found>, u64)> {
         let keys = batch.keys();
         let is_common = batch.jobs[0].lane_keys == 0 && self.context.shared.has_directory();
         let needed =
             BTreeSet::from_iter(batch.jobs.iter().filter(|_| is_common).flat_map(ScriptJob::needs));
         let regions = Vec::from_iter(needed.into_iter().map(|key| self.region_of_key(key)));
-        let Some(answer) = self.read_keys(&keys, regions, guess).await else {
+        let Some(answer) = self.read_keys(&keys, regions).await else {
             self.set_apart(batch);
             return None;
         };
@@ -230,23 +217,18 @@ impl Scripts {
             }
             return None;
         };
-        Some((found, now))
+        Some(Reading { found, now, guessed_as: None })
     }
 
     /// Returns `None` if a key seems to be stuck. `regions` has that of each key which could hold up the
     /// jobs that don't need it.
-    async fn read_keys(
-        &self,
-        keys: &BTreeSet<Bytes>,
-        regions: Vec<RegionId>,
-        guess: Option<Response>,
-    ) -> Option<Answer> {
+    async fn read_keys(&self, keys: &BTreeSet<Bytes>, regions: Vec<RegionId>) -> Option<Answer> {
         let may_hold_up = regions.len() > 1;
         if may_hold_up && self.context.is_any_down(regions) {
             return None;
         }
-        if keys.is_empty() || guess.is_some() {
-            return Some(Ok(guess.unwrap_or_default()));
+        if keys.is_empty() {
+            return Some(Ok(Response::default()));
         }
 
         let timeout = may_hold_up.then(|| self.context.timeout(self.context.timing.lock));
@@ -280,7 +262,7 @@ impl Scripts {
     }
 
     /// Returns the microseconds since 1970 on which the voters of a region agree, if they are known.
-    fn time_of_day(&self, id: RegionId) -> Option<u64> {
+    pub(super) fn time_of_day(&self, id: RegionId) -> Option<u64> {
         let Context { clocks, reader, .. } = &*self.context;
         let offset = reader.read(|state| {
             let region = state.region(id)?.region;
@@ -293,14 +275,10 @@ impl Scripts {
         Some(time.max(0).cast_unsigned())
     }
 
-    async fn run_on_worker(
-        self: &Arc<Self>,
-        batch: &mut Batch,
-        found: BTreeMap<Bytes, Found>,
-        is_guess: bool,
-        now: u64,
-    ) -> Outcome {
-        let time_of_day = *batch.time_of_day.get_or_insert(now);
+    async fn run_on_worker(self: &Arc<Self>, batch: &mut Batch, reading: Reading) -> Outcome {
+        let Reading { found, now, guessed_as } = reading;
+        let is_guess = guessed_as.is_some();
+        let time_of_day = if is_guess { now } else { *batch.time_of_day.get_or_insert(now) };
         let (pace, source) = (batch.pace(), batch.jobs[0].task.program.source_hash());
         let (scripts, mut lent) = (Arc::clone(self), std::mem::take(batch));
         let ran = Reply::of(|done| {
@@ -372,6 +350,7 @@ impl Scripts {
         self: &Arc<Self>,
         batch: &mut Batch,
         request: Request,
+        guessed_as: Option<RegionStatus>,
         responses: Vec<Draft>,
         fences: &mut Vec<FenceId>,
     ) -> Next {
@@ -387,8 +366,17 @@ impl Scripts {
             Some(why) => Err(Error::Rejected(why.to_string())),
             None => Ok(results),
         };
-        let results = match self.execute(request).await.and_then(fit) {
+        let answer = match &guessed_as {
+            Some(status) => self.commit_guess(status, request).await,
+            None => self.execute(request).await,
+        };
+        let results = match answer.and_then(fit) {
             Ok(results) => results,
+            // The guess may be the cause. It counts as a read, so the next run has a real one.
+            Err(why) if guessed_as.is_some() && !why.is_unknown() => {
+                batch.jobs.iter_mut().for_each(|job| job.reads = 1);
+                return Next::AtOnce;
+            }
             Err(why) => {
                 let waiting = batch.jobs.split_off(responses.len());
                 batch.fail(&why);

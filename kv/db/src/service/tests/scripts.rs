@@ -131,8 +131,8 @@ fn a_stalled_script_goes_on_until_its_client_is_about_to_give_up() {
     assert_eq!(abandoned.try_recv(), Ok(Err(Error::Contended)));
 }
 
-#[test]
-fn a_pipeline_that_skips_the_read_index_is_only_answered_after_its_checks() {
+/// Starts a script that reads a missing key, and a `DEL` of that key. Neither writes anything.
+fn guessed_pipeline() -> (Scene, Receiver<Answer>, KvCallback) {
     let scene = Scene::with(Some(ME), |options| {
         options.interpreter.evaluate = |script, workspace| {
             let read = Op::get(script.keys[0].clone());
@@ -140,9 +140,8 @@ fn a_pipeline_that_skips_the_read_index_is_only_answered_after_its_checks() {
             Ok(Bytes::new())
         };
     });
-    // Nothing here writes, and the script has fetched the key of the plain command.
     let mut program = Program::eval("", vec!["k".into()], Vec::new());
-    program.ops.push(Op::get("k"));
+    program.ops.push(Op::delete("k"));
     let (callback, answer) = KvCallback::pair();
     scene.service.run_program(program, callback);
     assert!(answer.is_empty() && scene.host.0.lock().queries.is_empty());
@@ -150,12 +149,32 @@ fn a_pipeline_that_skips_the_read_index_is_only_answered_after_its_checks() {
     let Proposal { body, callback, .. } = scene.proposal();
     let check = Op::Check { key: "k".into(), value: None, expires: -2, dependent: 0 };
     assert_eq!(Request::decode(&body).unwrap().ops, [check]);
+    (scene, answer, callback)
+}
 
-    // The value was outdated. The next run has a linearizable read, which is all that it needs.
-    callback.answer(Ok(Response { results: vec![OpResult::Exists(false)] }));
-    assert!(answer.is_empty());
-    scene.confirm();
-    assert!(answer.try_recv().unwrap().is_ok() && scene.is_quiet());
+#[test]
+fn a_guess_only_answers_after_its_commit_on_this_store() {
+    let checked = |holds| Ok(Response { results: vec![OpResult::Exists(holds)] });
+    let (_scene, answer, commit) = guessed_pipeline();
+    commit.answer(checked(true));
+    assert!(answer.try_recv().unwrap().is_ok());
+
+    for failure in [checked(false), not_leader(Some(TWO)), Err(Error::OutOfMemory)] {
+        let (scene, answer, commit) = guessed_pipeline();
+        commit.answer(failure);
+        assert!(answer.is_empty() && scene.is_quiet());
+
+        scene.confirm();
+        assert!(answer.try_recv().unwrap().is_ok() && scene.is_quiet());
+    }
+}
+
+#[test]
+fn a_guess_never_runs_again_after_an_unknown_outcome() {
+    let (scene, answer, commit) = guessed_pipeline();
+    commit.answer(Err(Unknown::Overtaken.into()));
+    assert_eq!(answer.try_recv(), Ok(Err(Unknown::Overtaken.into())));
+    assert!(scene.is_quiet() && scene.host.0.lock().queries.is_empty());
 }
 
 fn at_version(version: u32, leader: StoreId) -> Scene {

@@ -18,8 +18,9 @@ use crate::directory::{Change, Row, Standing};
 
 #[derive(Default)]
 pub(super) struct Admitted {
-    /// The stores at some recent time and term, with what has been admitted since.
-    picture: Option<(Duration, Term, Stores)>,
+    /// The stores at some recent time, with what has been admitted since. It has a term if this store
+    /// was [in office](Placement::term_in_office).
+    picture: Option<(Duration, Option<Term>, Stores)>,
     in_flight: InFlight,
 }
 
@@ -35,6 +36,8 @@ impl Placement {
             return Ok(());
         };
 
+        let first = self.context.status(RegionId::FIRST)?;
+        self.term_in_office(&first).ok_or_else(|| self.router.leader.redirect(&first))?;
         self.with_room(region, |stores, in_flight, overview, row| {
             if in_flight.iter().any(|(_, it)| *it == change) {
                 return Ok(());
@@ -87,6 +90,12 @@ impl Placement {
         })
     }
 
+    /// Returns the term once this store leads the first region and has set its clock. Only then does
+    /// its directory have all that earlier leaders have admitted.
+    fn term_in_office(&self, first: &RegionStatus) -> Option<Term> {
+        self.router.leader.stamp(first).map(|_| first.term)
+    }
+
     /// Lets `admit` judge a change of a region. If there's no such region, the change will fail
     /// by itself.
     fn with_room(
@@ -94,7 +103,8 @@ impl Placement {
         region: RegionId,
         admit: impl FnOnce(&mut Stores, &mut InFlight, &Overview<'_>, &Row) -> Result<(), NoRoom>,
     ) -> Result<(), Error> {
-        let RegionStatus { region: first, term, .. } = self.context.status(RegionId::FIRST)?;
+        let status = self.context.status(RegionId::FIRST)?;
+        let (term, first) = (self.term_in_office(&status), status.region);
         let Admitted { picture, in_flight } = &mut *self.admitted.lock();
         let (now, timing) = (self.context.now(), &self.context.timing);
 

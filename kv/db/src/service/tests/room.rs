@@ -47,3 +47,20 @@ fn a_split_and_a_move_do_not_count_on_the_same_memory() {
         assert!(is_admitted(second), "a change that was lost frees its memory");
     }
 }
+
+#[test]
+fn a_new_leader_admits_nothing_until_it_knows_what_the_last_one_has_admitted() {
+    let (scene, [split, place]) = rivals();
+    let (context, placement) = (&scene.service.context, &scene.service.placement);
+    let Change::Reserve { parent, .. } = split else { unreachable!() };
+    let step = Step::Directory(place).encode();
+
+    scene.set_clock(RegionId::FIRST, false);
+    assert!(placement.has_room_to_split(parent));
+    assert_eq!(placement.admit_step(&step), Err(Refusal::NotLeader { leader: None }.into()));
+
+    // It applies the split, which takes the last room.
+    context.shared.directory.write().apply(&split, &region(RegionId::FIRST)).unwrap();
+    scene.set_clock(RegionId::FIRST, true);
+    assert!(matches!(placement.admit_step(&step), Err(Error::Rejected(_))));
+}

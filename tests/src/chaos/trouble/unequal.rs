@@ -50,11 +50,15 @@ impl TroubleRun<'_> {
         // Two slow messages in one request would take as long as the limit allows.
         let net = self.run.sim()?.world().net().options().clone();
         self.run.sim()?.world_mut().set_net(NetOptions { slow_permille: 0, ..net.clone() });
+        let has_led = self.truth.leader(region.id) == Some(late);
         self.stall_beside(late, &mut crowd)?;
         self.run.sim()?.world_mut().set_net(net);
-        count(&mut self.run.chaos.injected, "judged: beside a late store");
-        if let latency @ LATENCY_MAX.. = crowd[0].longest() {
-            self.object(format!("a client waits for a late store: {latency} us for {late:?}"))?;
+        // A new leader can't set its clock before it has applied the entries of the last one.
+        if has_led || self.truth.leader(region.id) != Some(late) {
+            count(&mut self.run.chaos.injected, "judged: beside a late store");
+            if let latency @ LATENCY_MAX.. = crowd[0].longest() {
+                self.object(format!("a client waits for a late store: {latency} us for {late:?}"))?;
+            }
         }
 
         let writer = |(number, region): (usize, &Region)| {

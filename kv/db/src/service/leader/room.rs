@@ -57,7 +57,9 @@ impl Leader {
             voters.any(|store| store != context.store() && health.is_full(store, now))
         } else {
             let votes = |store| status.region.voters().any(|voter| voter == store);
-            self.smaller_stores().into_iter().any(|(store, max)| votes(store) && self.exceeds(max))
+            self.smaller_stores()
+                .into_iter()
+                .any(|(store, max)| votes(store) && self.exceeds(store, max))
         };
         if is_other_full {
             self.admission.check_when_full(request)
@@ -71,7 +73,7 @@ impl Leader {
         let mut room = Room::default();
         let outgrown = &mut *self.smaller.outgrown.lock();
         let is_outgrown = |&&(store, max): &&(StoreId, u64)| {
-            self.exceeds(if outgrown.contains(&store) { max / 8 * 7 } else { max })
+            self.exceeds(store, if outgrown.contains(&store) { max / 8 * 7 } else { max })
         };
         room.small_stores = smaller.iter().filter(is_outgrown).map(|(store, _)| *store).collect();
         self.log_outgrown(room.small_stores.iter().filter(|store| !outgrown.contains(store)));
@@ -134,11 +136,22 @@ impl Leader {
     }
 
     /// Returns whether this store's data would fill one with this limit. The clients' buffers and any
-    /// other stores of the process only count as far as they might be the overhead of keys.
-    fn exceeds(&self, max: u64) -> bool {
+    /// other stores of the process only count as far as they might be the overhead of keys, and only
+    /// unless that store shows that they aren't.
+    fn exceeds(&self, store: StoreId, max: u64) -> bool {
         let data = self.context.reader.memory().live_bytes;
         Usage::with_overhead(data).min(self.admission.memory.footprint()) > max
-            && (data > max || self.admission.usage().lasting() > max)
+            && (data > max
+                || (self.admission.usage().lasting() > max && !self.has_spare(store, max)))
+    }
+
+    /// Returns whether a store that keeps up has lately reported an eighth of this limit to be free.
+    fn has_spare(&self, store: StoreId, max: u64) -> bool {
+        let (health, now) = (self.context.health().lock(), self.context.now());
+        let keeps_up =
+            health.lead(RegionId::FIRST, now).is_some_and(|(_, it)| !it.pending.contains(&store));
+        let used = health.report(store).map(|it| it.vitals.memory_used);
+        keeps_up && health.responds(store, now) && used.is_some_and(|used| used <= max / 8 * 7)
     }
 }
 

@@ -175,21 +175,31 @@ fn await_voters(
         let voters = region.rsplit(' ').find_map(|field| field.strip_prefix("voters="));
         voters.is_some_and(|voters| voters.split(',').count() == count)
     };
+    // A learner that gets no entries has an old first region, but the list of stores is the leader's.
+    let look = |connection: &mut AdminConnection| -> Result<bool, AskError> {
+        let stores = text(&connection.ask(&["CTL", "STORES"])?);
+        let votes = |line: &&str| line.contains(" role=voter") || line.contains(" role=leader");
+        let regions = text(&connection.ask(&["CTL", "REGIONS"])?);
+        Ok(stores.contains(" behind=")
+            && stores.lines().filter(votes).count() == count
+            && regions.lines().filter(|line| !line.starts_with("id=1 ")).all(is_done))
+    };
+    let setting = |connection: &mut AdminConnection| {
+        text(&connection.ask(&["CTL", "GET", "REPLICAS"]).ok()?).trim_end().parse::<usize>().ok()
+    };
+
     let (began, mut explained, mut was_done) = (Instant::now(), BTreeSet::new(), false);
+    let first = setting(connection);
     loop {
-        match connection.ask(&["CTL", "REGIONS"]) {
-            Ok(regions) if text(&regions).lines().all(is_done) => {
-                if std::mem::replace(&mut was_done, true) {
-                    return Ok(());
-                }
-            }
+        match look(connection) {
+            Ok(true) if was_done => return Ok(()),
             Err(error) if !error.is_passing() => return Err(error),
-            _ => was_done = false,
+            looked => was_done = looked.unwrap_or(false),
         }
 
         if !was_done && began.elapsed() > EXPLAIN_AFTER {
-            let now = text(&connection.ask(&["CTL", "GET", "REPLICAS"]).unwrap_or_default());
-            if let Some(other) = now.trim_end().parse().ok().filter(|it: &usize| *it != count) {
+            let is_news = |now: &usize| *now != count && Some(*now) != first;
+            if let Some(other) = setting(connection).filter(is_news) {
                 let text = format!("replicas has since been set to {other}");
                 return Err(AskError::Refused { address: address.to_owned(), text });
             }

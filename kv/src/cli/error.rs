@@ -221,7 +221,7 @@ impl RunError {
             | RunError::NewStore(_)
             | RunError::LoneFounder { .. }
             | RunError::Access(_)
-            | RunError::Join(JoinError::OtherAccount { .. })
+            | RunError::Join(JoinError::OtherAccount { .. } | JoinError::TooSmall { .. })
             | RunError::Restore(
                 RestoreError::Packed { .. } | RestoreError::Directory(DirectoryError::InMemory(_)),
             )

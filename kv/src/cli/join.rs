@@ -178,7 +178,8 @@ fn check_account(
         ask(contact, words, signals).map(|reply| String::from_utf8_lossy(&reply).into_owned())
     };
     let we_check = access.lacks_tls();
-    let they_check = text(&["INFO", "server"])?.contains("raftkv_private_peer_port:1");
+    let info = text(&["INFO"])?;
+    let they_check = info.contains("raftkv_private_peer_port:1");
     if !we_check && !they_check {
         return Ok(());
     }
@@ -186,13 +187,18 @@ fn check_account(
     // The client port may be a proxy's, and any program may have the peer port of a silent store.
     let stores = text(&["CTL", "STORES"])?;
     let running = stores.lines().filter(|line| !line.contains("state=silent"));
-    let names =
-        running.flat_map(str::split_whitespace).filter_map(|it| it.strip_prefix("address="));
-    let own = Account::own();
-    for address in names.filter_map(|name| name.to_socket_addrs().ok()).flatten() {
-        let Some(other) = Account::listening_at(address) else { continue };
-        if (we_check && !own.trusts(other)) || (they_check && !other.trusts(own)) {
-            return Err(JoinError::OtherAccount { own, other, address }.into());
+    let (own, asked) = (Account::own(), info.lines().find_map(|it| it.strip_prefix("store:")));
+    for line in running {
+        let field = |name| line.split_whitespace().find_map(|it| it.strip_prefix(name));
+        // The other stores may have other options than the one that has answered.
+        let it_checks = they_check && field("id=") == asked;
+        for address in
+            field("address=").and_then(|it| it.to_socket_addrs().ok()).into_iter().flatten()
+        {
+            let Some(other) = Account::listening_at(address) else { continue };
+            if (we_check && !own.trusts(other)) || (it_checks && !other.trusts(own)) {
+                return Err(JoinError::OtherAccount { own, other, address }.into());
+            }
         }
     }
     Ok(())

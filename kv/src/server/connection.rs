@@ -225,8 +225,7 @@ impl Connection {
                 let spec = table::find(name);
                 let (effect, count, bytes) = self.session.demand(spec, args.len(), bytes);
                 if self.batch.is_closed_to(effect, count, bytes)
-                    || (self.batch.is_change(effect)
-                        && !(self.mixing.on_change() && world.backend.runs_mixed_programs()))
+                    || self.must_not_share(effect, world)
                 {
                     self.held = Some(std::mem::take(args));
                     break;
@@ -251,6 +250,18 @@ impl Connection {
         }
         self.input.shrink();
         request
+    }
+
+    /// Returns whether a command must wait for the next batch, although this one could take it.
+    #[inline]
+    fn must_not_share(&mut self, effect: Effect, world: &ServerState) -> bool {
+        let (batch, backend) = (&mut self.batch, &world.backend);
+        batch.is_shared_by(effect, self.session.transaction.is_some())
+            && ((batch.is_change(effect)
+                && !(self.mixing.on_change() && backend.runs_mixed_programs()))
+                || world.is_memory_scarce()
+                || backend.has_outage()
+                || batch.reply_bytes(|key| backend.value_bytes(key)) >= OUTPUT_BYTES_MAX)
     }
 
     /// Moves the next command to `args`, or returns false if it's incomplete.
@@ -329,10 +340,10 @@ impl Connection {
 
     /// Tells the client why we're closing the connection. We skip this if a reply is pending, since
     /// the client would mistake the message for it.
-    pub(crate) fn say_last(&mut self, why: &str) {
+    pub(crate) fn say_last(&mut self, why: impl AsRef<[u8]>) {
         if self.output.is_empty() && self.in_flight.is_none() {
             // The connection is about to close, so errors don't matter.
-            let _ = self.socket.write(why.as_bytes());
+            let _ = self.socket.write(why.as_ref());
         }
     }
 

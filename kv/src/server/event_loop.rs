@@ -43,7 +43,7 @@ use crate::server::connection::Connection;
 use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
 use crate::server::failover::{Disconnect, is_administrative};
 use crate::server::socket::Socket;
-use crate::server::state::{ClientState, REMOVED, ServerState};
+use crate::server::state::{ClientState, DENIED, REMOVED, ServerState};
 
 pub(crate) const LISTENER: Token = Token(usize::MAX);
 pub(crate) const WAKER: Token = Token(usize::MAX - 1);
@@ -339,7 +339,11 @@ impl EventLoop {
         // In a burst of connections, it has had no turn yet to learn why it isn't served.
         let oldest = self.denied[0];
         self.serve(oldest);
-        if let Some(connection) = self.take_out(oldest) {
+        if let Some(mut connection) = self.take_out(oldest) {
+            // A pool opens its connections before it sends anything.
+            if !connection.session.is_rejected {
+                connection.say_last(DENIED);
+            }
             self.close(oldest, connection);
         }
     }
@@ -525,7 +529,7 @@ impl EventLoop {
 
     fn finish(&self, mut connection: Connection) {
         if connection.session.last_command == "ctl" && self.world.backend.has_left() {
-            connection.say_last(&format!("-{REMOVED}\r\n"));
+            connection.say_last(format!("-{REMOVED}\r\n"));
         }
         connection.socket.finish();
     }

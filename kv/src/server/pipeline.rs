@@ -20,6 +20,10 @@
 //! write. Such a request is never executed in part: if its response is too large, it has had no
 //! effect, and its commands are sent one by one.
 //!
+//! Such [sharing](Pipeline::is_shared_by) also ties the fates of commands together, and makes their
+//! replies arrive at once. So a connection only shares while all regions are up, and while memory and
+//! the size of the values allow it.
+//!
 //! Some commands can't be combined. For instance, a range is never sent along with a write, or all
 //! replicas would have to execute it, and the write would have to lock all regions.
 //!
@@ -132,6 +136,7 @@ pub(crate) struct Pipeline {
     has_ranges: bool,
     scripts: usize,
     ends_with_script: bool,
+    ends_with_transaction: bool,
     /// The steps that are being added belong to a transaction.
     is_in_transaction: bool,
     /// The number of operations that return an entire value. A scan counts as
@@ -139,6 +144,12 @@ pub(crate) struct Pipeline {
     values: usize,
     checks: usize,
     ready_bytes: usize,
+    /// What those replies really take.
+    ready_memory: usize,
+    /// The size of the largest operation, whose value later ones might return.
+    op_bytes_max: usize,
+    /// The number of operations for which [`Pipeline::reply_bytes`] has looked, and what it has found.
+    weighed: (usize, usize),
     /// Set once a request has had to be split for lack of space.
     parts: Option<Box<Parts>>,
 }
@@ -162,7 +173,7 @@ impl Pipeline {
     }
 
     pub(crate) fn held_bytes(&self) -> usize {
-        self.bytes + self.ready_bytes
+        self.bytes + self.ready_memory
     }
 
     pub(crate) fn ready_bytes_since(&self, mark: Mark) -> usize {
@@ -179,7 +190,7 @@ impl Pipeline {
             return false;
         }
         let is_logged = effect == Effect::Write || (self.has_writes && effect != Effect::Local);
-        let full = self.held_bytes() + bytes > BYTES_MAX
+        let full = self.bytes + self.ready_bytes + bytes > BYTES_MAX
             // A command never has more operations than arguments.
             || self.ops.len() + args > if is_logged { LOGGED_OPS_MAX } else { OPS_MAX };
         full || match effect {
@@ -201,6 +212,25 @@ impl Pipeline {
         }
     }
 
+    /// Returns whether a command would share the request with a transaction or across a change. An
+    /// `EXEC` is a write that ends a transaction.
+    #[inline]
+    pub(crate) fn is_shared_by(&self, effect: Effect, is_in_transaction: bool) -> bool {
+        let is_exec = is_in_transaction && effect == Effect::Write;
+        self.is_change(effect)
+            || (self.ends_with_transaction && effect != Effect::Local)
+            || (is_exec && !self.ops.is_empty())
+    }
+
+    /// Estimates the size of the values that the batch returns, given that of each key's value.
+    pub(crate) fn reply_bytes(&mut self, value_bytes: impl Fn(&[u8]) -> usize) -> usize {
+        let (from, before) = self.weighed;
+        let reads = self.ops.iter().skip(from).filter(|op| returns_value(op));
+        let sizes = reads.filter_map(Op::key).map(|key| value_bytes(key).max(self.op_bytes_max));
+        self.weighed = (self.ops.len(), before + sizes.sum::<usize>());
+        self.weighed.1
+    }
+
     pub(crate) fn mark(&self) -> Mark {
         Mark { ops: self.ops.len(), steps: self.steps.len(), ready_bytes: self.ready_bytes }
     }
@@ -213,6 +243,7 @@ impl Pipeline {
     /// Adds a reply that is already known.
     pub(crate) fn ready(&mut self, answer: Bytes) {
         self.ready_bytes += answer.len().max(READY_BYTES_MIN);
+        self.ready_memory += answer.len() + size_of::<ReplyStep>();
         self.steps.push(ReplyStep::Ready(answer));
     }
 
@@ -240,14 +271,15 @@ impl Pipeline {
             is_write |= !op.is_read_only();
             self.has_ranges |= op.is_range();
             self.bytes += op.bytes();
+            self.op_bytes_max = self.op_bytes_max.max(op.bytes());
             self.checks += usize::from(op.is_check());
             self.values += match op {
                 Op::Scan { .. } | Op::Keys { .. } => VALUES_ALWAYS_FIT,
-                op => usize::from(matches!(op, Op::Get { .. }) || op.returns_old()),
+                op => usize::from(returns_value(op)),
             };
         }
         self.has_writes |= is_write;
-        self.ends_with_script = false;
+        (self.ends_with_script, self.ends_with_transaction) = (false, false);
         let ops = self.ops.len() - before;
         self.steps.push(ReplyStep::Answer { shape, ops, is_write });
     }
@@ -269,7 +301,7 @@ impl Pipeline {
     fn expect_script(&mut self, shape: Reply, is_write: bool) {
         self.bytes += shape.script().map_or(0, Script::bytes);
         self.scripts += 1;
-        self.ends_with_script = true;
+        (self.ends_with_script, self.ends_with_transaction) = (true, false);
         self.has_writes = true;
 
         self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
@@ -361,7 +393,7 @@ impl Pipeline {
             op.set_dependent((end - at - 1) as u32);
         }
         self.steps.push(ReplyStep::Transaction(Box::new(Transaction { checks, steps, names })));
-        self.is_in_transaction = false;
+        (self.is_in_transaction, self.ends_with_transaction) = (false, true);
     }
 
     /// Returns the request for the store, but keeps what we need for the reply.
@@ -494,6 +526,10 @@ impl Pipeline {
             }
         }
     }
+}
+
+fn returns_value(op: &Op) -> bool {
+    matches!(op, Op::Get { .. }) || op.returns_old()
 }
 
 /// Returns whether a request has had no effect, since it has exceeded a limit from its start or as a

@@ -5,6 +5,7 @@ mod denied;
 mod memory;
 #[cfg(feature = "lua")]
 mod scripts;
+mod sharing;
 mod tls;
 
 use std::io::{Read, Write};

@@ -33,6 +33,14 @@ impl Backend for StoreBackend {
         self.node.service().runs_mixed_programs()
     }
 
+    fn has_outage(&self) -> bool {
+        self.node.service().has_outage()
+    }
+
+    fn value_bytes(&self, key: &[u8]) -> usize {
+        self.node.service().value_bytes(key)
+    }
+
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {
         self.node.service().snapshot(RegionId::FIRST, callback);
     }

@@ -67,6 +67,14 @@ fn denied_clients_have_their_own_limit_and_the_oldest_goes() {
     assert_eq!(owner.string().lines().count(), 1);
 }
 
+#[test]
+fn a_denied_client_that_has_sent_nothing_hears_why_it_is_closed() {
+    let (server, _owner) = server_and_owner!(RedisOptions::default());
+    let mut pool: Vec<_> = (0..=DENIED_MAX).map(|_| server.client()).collect();
+    pool[0].expect(DENIED);
+    pool[0].expect_end();
+}
+
 /// All clients share 1 MiB, and are held up beyond half of that. The owner holds more than the other.
 #[test]
 fn denied_clients_go_before_they_make_memory_scarce() {

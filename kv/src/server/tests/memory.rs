@@ -25,6 +25,7 @@ const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
 pub(super) struct Memory {
     state: Mutex<State>,
     pub(super) queueing_delay: Mutex<Duration>,
+    pub(super) has_outage: Mutex<bool>,
 }
 
 struct State {
@@ -48,7 +49,11 @@ impl Default for Memory {
         let (requests, held) = (Vec::new(), Vec::new());
         let (failure, shortage, holds) = (None, None, false);
         let state = State { machine, index: 0, requests, failure, shortage, holds, held };
-        Memory { state: Mutex::new(state), queueing_delay: Mutex::default() }
+        Memory {
+            state: Mutex::new(state),
+            queueing_delay: Mutex::default(),
+            has_outage: Mutex::default(),
+        }
     }
 }
 
@@ -118,6 +123,14 @@ impl Backend for Memory {
 
     fn runs_mixed_programs(&self) -> bool {
         true
+    }
+
+    fn has_outage(&self) -> bool {
+        *self.has_outage.lock()
+    }
+
+    fn value_bytes(&self, key: &[u8]) -> usize {
+        self.reader().snapshot().get(Cf::Default, key).map_or(0, |value| value.len())
     }
 
     fn snapshot(&self, callback: KvCallback<RegionSnapshot>) {

@@ -53,6 +53,10 @@ impl Batch {
         *conflicts == 0 && !task.program.guards().iter().any(|op| matches!(op, Op::Check { .. }))
     }
 
+    fn has_plain_writes(&self) -> bool {
+        self.jobs.iter().flat_map(|job| job.task.program.plain_ops()).any(|op| !op.is_read_only())
+    }
+
     /// Answers the first jobs, given the results of their riders. The others have not run.
     fn answer(&mut self, responses: Vec<Draft>, mut riders: impl Iterator<Item = OpResult>) {
         for (job, draft) in self.jobs.drain(..responses.len()).zip(responses) {
@@ -188,7 +192,7 @@ impl Scripts {
         let is_common = batch.jobs[0].lane_keys == 0 && self.context.shared.has_directory();
         let needed =
             BTreeSet::from_iter(batch.jobs.iter().filter(|_| is_common).flat_map(ScriptJob::needs));
-        let regions = Vec::from_iter(needed.into_iter().map(|key| self.region_of_key(key)));
+        let regions = Vec::from_iter(needed.into_iter().map(|key| self.context.region_of_key(key)));
         let Some(answer) = self.read_keys(&keys, regions).await else {
             self.set_apart(batch);
             return None;
@@ -349,7 +353,7 @@ impl Scripts {
     async fn commit_batch(
         self: &Arc<Self>,
         batch: &mut Batch,
-        request: Request,
+        mut request: Request,
         guessed_as: Option<RegionStatus>,
         responses: Vec<Draft>,
         fences: &mut Vec<FenceId>,
@@ -361,10 +365,17 @@ impl Scripts {
             self.lower_fences(fences);
         }
 
+        // Fences let pass what begins with a check, but must hold back plain writes. A batch with its
+        // own fences still passes, so none waits for another.
+        let must_wait = fences.is_empty() && batch.has_plain_writes();
+        let prefix = checked.first().filter(|_| must_wait).cloned().map(Op::exists);
+        let skipped = usize::from(prefix.is_some());
+        request.ops.splice(..0, prefix);
+
         let fit = |Response { results }| match results.iter().find_map(OpResult::exceeded) {
             // The results of its riders were too large, so it has had no effect.
             Some(why) => Err(Error::Rejected(why.to_string())),
-            None => Ok(results),
+            None => Ok(Vec::from_iter(results.into_iter().skip(skipped))),
         };
         let answer = match &guessed_as {
             Some(status) => self.commit_guess(status, request).await,
@@ -404,10 +415,10 @@ impl Scripts {
     /// leader, and returns their number. A stream of programs there would always win, but
     /// shares its lane. Each job only moves once.
     fn join_rivals(&self, batch: &mut Batch, finished: usize, key: &Bytes) -> usize {
-        let (to, now) = (self.region_of_key(key), self.context.now());
+        let (to, now) = (self.context.region_of_key(key), self.context.now());
         let must_move = |job: &mut ScriptJob| {
             let Task { program, keys, .. } = &job.task;
-            let home = || program.keys().first().map(|first| self.region_of_key(first));
+            let home = || program.keys().first().map(|first| self.context.region_of_key(first));
             let has_lost = job.conflicts > 0 && keys.contains(key) && now < job.deadline;
             has_lost && job.region != to && home() == Some(job.region) && self.may_send(program)
         };
@@ -440,7 +451,7 @@ impl Scripts {
         let number = self.seeds.lock().u64(..);
         let mut hashes: BTreeMap<RegionId, Vec<u32>> = BTreeMap::new();
         for key in keys {
-            hashes.entry(self.region_of_key(key)).or_default().push(ledger::hash(key));
+            hashes.entry(self.context.region_of_key(key)).or_default().push(ledger::hash(key));
         }
         let mut ids: Vec<FenceId> = hashes.keys().map(|region| (*region, number)).collect();
 

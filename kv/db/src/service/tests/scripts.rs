@@ -131,30 +131,41 @@ fn a_stalled_script_goes_on_until_its_client_is_about_to_give_up() {
     assert_eq!(abandoned.try_recv(), Ok(Err(Error::Contended)));
 }
 
-/// Starts a script that reads a missing key, and a `DEL` of that key. Neither writes anything.
-fn guessed_pipeline() -> (Scene, Receiver<Answer>, KvCallback) {
-    let scene = Scene::with(Some(ME), |options| {
+/// Returns a leader whose scripts only read their key.
+fn reading_scene() -> Scene {
+    Scene::with(Some(ME), |options| {
         options.interpreter.evaluate = |script, workspace| {
             let read = Op::get(script.keys[0].clone());
             workspace.execute(&read, &mut workspace.budget(), &mut Cancelled::default());
             Ok(Bytes::new())
         };
-    });
+    })
+}
+
+/// Starts a script on the missing key `k`, and a plain command.
+fn run_pipeline(scene: &Scene, plain: Op) -> Receiver<Answer> {
     let mut program = Program::eval("", vec!["k".into()], Vec::new());
-    program.ops.push(Op::delete("k"));
+    program.ops.push(plain);
     let (callback, answer) = KvCallback::pair();
     scene.service.run_program(program, callback);
+    answer
+}
+
+/// Also returns the callback of its commit, although neither command has written anything.
+fn guessed_pipeline() -> (Scene, Receiver<Answer>, KvCallback) {
+    let scene = reading_scene();
+    let answer = run_pipeline(&scene, Op::delete("k"));
     assert!(answer.is_empty() && scene.host.0.lock().queries.is_empty());
 
     let Proposal { body, callback, .. } = scene.proposal();
     let check = Op::Check { key: "k".into(), value: None, expires: -2, dependent: 0 };
-    assert_eq!(Request::decode(&body).unwrap().ops, [check]);
+    assert_eq!(Request::decode(&body).unwrap().ops, [Op::exists("k"), check]);
     (scene, answer, callback)
 }
 
 #[test]
 fn a_guess_only_answers_after_its_commit_on_this_store() {
-    let checked = |holds| Ok(Response { results: vec![OpResult::Exists(holds)] });
+    let checked = |holds| Ok(Response { results: [false, holds].map(OpResult::Exists).into() });
     let (_scene, answer, commit) = guessed_pipeline();
     commit.answer(checked(true));
     assert!(answer.try_recv().unwrap().is_ok());
@@ -175,6 +186,21 @@ fn a_guess_never_runs_again_after_an_unknown_outcome() {
     commit.answer(Err(Unknown::Overtaken.into()));
     assert_eq!(answer.try_recv(), Ok(Err(Unknown::Overtaken.into())));
     assert!(scene.is_quiet() && scene.host.0.lock().queries.is_empty());
+}
+
+#[test]
+fn a_plain_write_beside_a_script_waits_at_the_fence_of_another() {
+    let scene = reading_scene();
+    let fence = |keys: &[u32]| {
+        let body = crate::service::leader::fences::encode(1, keys);
+        scene.service.router.leader.serve_fence(RegionId::FIRST, &body).unwrap();
+    };
+    fence(&[crate::engine::rows::ledger::hash(b"hot")]);
+    let _answer = run_pipeline(&scene, Op::add("hot", 1));
+    assert!(scene.is_quiet());
+
+    fence(&[]);
+    assert_eq!(scene.commit().ops.last(), Some(&Op::add("hot", 1)));
 }
 
 fn at_version(version: u32, leader: StoreId) -> Scene {

@@ -189,8 +189,11 @@ fn await_voters(
     };
 
     let (began, mut explained, mut was_done) = (Instant::now(), BTreeSet::new(), false);
-    let first = setting(connection);
+    // A follower may not have applied the change yet.
+    let mut outdated = setting(connection);
     loop {
+        let now = setting(connection);
+        outdated = outdated.filter(|_| now != Some(count));
         match look(connection) {
             Ok(true) if was_done => return Ok(()),
             Err(error) if !error.is_passing() => return Err(error),
@@ -198,8 +201,7 @@ fn await_voters(
         }
 
         if !was_done && began.elapsed() > EXPLAIN_AFTER {
-            let is_news = |now: &usize| *now != count && Some(*now) != first;
-            if let Some(other) = setting(connection).filter(is_news) {
+            if let Some(other) = now.filter(|it| *it != count && Some(*it) != outdated) {
                 let text = format!("replicas has since been set to {other}");
                 return Err(AskError::Refused { address: address.to_owned(), text });
             }

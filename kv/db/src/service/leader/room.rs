@@ -9,6 +9,7 @@
 //! | votes | Writes that may add data are refused. |
 //! | is a learner | It gets no more of the data, until that fits with an eighth to spare. |
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -35,11 +36,16 @@ pub(super) struct Smaller {
     gap: AtomicU64,
     /// See [`Room::small_stores`].
     outgrown: Mutex<Vec<StoreId>>,
+    /// The size of this store's data at each store's last beat.
+    data_at_beat: Mutex<BTreeMap<StoreId, u64>>,
 }
 
 impl Leader {
     /// Takes note of the limits after a beat. Writes only look at them once they may be near.
-    pub(crate) fn review_limits(&self) {
+    pub(crate) fn review_limits(&self, from: StoreId) {
+        let data = self.context.reader.memory().live_bytes;
+        self.smaller.data_at_beat.lock().insert(from, data);
+
         let first = self.context.host.status(RegionId::FIRST);
         // The directory exists for a moment before the keys leave the first region.
         let has_all_keys = first.is_some_and(|it| it.region.end_key.is_empty());
@@ -142,16 +148,18 @@ impl Leader {
         let data = self.context.reader.memory().live_bytes;
         Usage::with_overhead(data).min(self.admission.memory.footprint()) > max
             && (data > max
-                || (self.admission.usage().lasting() > max && !self.has_spare(store, max)))
+                || (self.admission.usage().lasting() > max && !self.has_spare(store, max, data)))
     }
 
-    /// Returns whether a store that keeps up has lately reported an eighth of this limit to be free.
-    fn has_spare(&self, store: StoreId, max: u64) -> bool {
-        let (health, now) = (self.context.health().lock(), self.context.now());
-        let keeps_up =
-            health.lead(RegionId::FIRST, now).is_some_and(|(_, it)| !it.pending.contains(&store));
-        let used = health.report(store).map(|it| it.vitals.memory_used);
-        keeps_up && health.responds(store, now) && used.is_some_and(|used| used <= max / 8 * 7)
+    /// Returns whether a store's last beat leaves an eighth of this limit free, after what has been
+    /// added since. One that used less than the size of the data didn't have all of it yet.
+    fn has_spare(&self, store: StoreId, max: u64, data: u64) -> bool {
+        let used = self.context.health().lock().report(store).map(|it| it.vitals.memory_used);
+        let before = self.smaller.data_at_beat.lock().get(&store).copied();
+        used.zip(before).is_some_and(|(used, before)| {
+            let added = Usage::with_overhead(data.saturating_sub(before));
+            (before..=(max / 8 * 7).saturating_sub(added)).contains(&used)
+        })
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Such a batch first runs on a *guess*: the keys and the clock of this store, which takes itself for
 //! their leader. The commit confirms both. Its checks show that the keys were current, and it only
-//! enters the log here, so no other store has led meanwhile. A guess never gives any other answer,
-//! apart from an unknown outcome.
+//! enters the log here, so this store still leads. A guess never gives any other answer, apart from
+//! an unknown outcome.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl Scripts {
         Some(Reading { found, now: self.time_of_day(id)?, guessed_as: Some(status) })
     }
 
-    /// Proposes the commit of a guess in the term of that guess, and never passes it on.
+    /// Proposes the commit of a guess if this store is still in that term, and never passes it on.
     pub(super) async fn commit_guess(&self, status: &RegionStatus, mut request: Request) -> Answer {
         request.time = self.leader.stamp(status).ok_or(Error::StaleCommand)?;
         let body = Checked::encode(&request)?;

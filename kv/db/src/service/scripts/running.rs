@@ -365,8 +365,8 @@ impl Scripts {
             self.lower_fences(fences);
         }
 
-        // Fences let pass what begins with a check, but must hold back plain writes. A batch with its
-        // own fences still passes, so none waits for another.
+        // Fences let pass what begins with a check, but must hold back plain writes, and thus the
+        // whole commit. A batch with its own fences still passes, so none waits for another.
         let must_wait = fences.is_empty() && batch.has_plain_writes();
         let prefix = checked.first().filter(|_| must_wait).cloned().map(Op::exists);
         let skipped = usize::from(prefix.is_some());

@@ -52,11 +52,12 @@ struct View<'a> {
 
 impl View<'_> {
     fn hears(&self, other: StoreId) -> bool {
-        // A store with a sick disk may not know one that has joined since.
+        // A store with a sick disk may not know one that has joined since. Before the first split, it
+        // answers the beats of that one.
         let first = self.sim.status(other, RegionId::FIRST);
         let is_known = first.is_some_and(|first| first.region.peer_on(self.store).is_some());
         let are_connected = self.truth.is_connected(self.store) && self.truth.is_connected(other);
-        other == self.store || (are_connected && is_known)
+        other == self.store || (are_connected && (is_known || self.truth.regions.len() == 1))
     }
 
     fn leader(&self, region: RegionId) -> Option<StoreId> {

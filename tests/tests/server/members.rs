@@ -220,7 +220,7 @@ fn an_interrupted_attempt_to_join_is_continued() {
     let forwards = thread::spawn(move || {
         let (mut new, _) = listener.accept().unwrap();
         let mut old = TcpStream::connect(address).unwrap();
-        let (mut bytes, mut has_id) = ([0; 1024], false);
+        let (mut bytes, mut has_id) = ([0; 8192], false);
         while !has_id {
             let count = new.read(&mut bytes).unwrap();
             old.write_all(&bytes[..count]).unwrap();

@@ -3,7 +3,8 @@
 //!
 //! A lane asks the leader of each key for a *fence*, which only lives in that store's memory and
 //! ends by itself. The steps of transactions across regions pass, and so do requests that begin
-//! with a check, as the commits of scripts do unless they carry plain writes. Fences thus never wait for locks, or for each other.
+//! with a check, as the commits of scripts do unless they carry plain writes. Fences thus never wait
+//! for locks, or for each other.
 //! Writes across regions are held back before they join a batch, so the first region's leader gets
 //! a fence for all keys.
 //!

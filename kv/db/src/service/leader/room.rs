@@ -142,8 +142,8 @@ impl Leader {
     }
 
     /// Returns whether this store's data would fill one with this limit. The clients' buffers and any
-    /// other stores of the process only count as far as they might be the overhead of keys, and only
-    /// unless that store shows that they aren't.
+    /// other stores of the process only count as far as they might be the overhead of keys, and not at all
+    /// if that store [has room](Leader::has_spare).
     fn exceeds(&self, store: StoreId, max: u64) -> bool {
         let data = self.context.reader.memory().live_bytes;
         Usage::with_overhead(data).min(self.admission.memory.footprint()) > max

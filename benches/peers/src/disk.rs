@@ -1,66 +1,54 @@
-//! Files for a minimal log, and how much reaches the disk.
+//! A minimal log, and how much reaches the disk.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// A shared, writable map of an entire file.
-pub struct Map {
-    at: *mut u8,
-    pub len: usize,
+/// The lower bound of a log: a single file that is only written, with records of a 24-byte header
+/// (checksum, length, group, index) and the payload. There's no index and no rotation.
+pub struct Floor {
+    file: File,
+    buf: Vec<u8>,
+    at: usize,
+    len: usize,
+    index: u64,
 }
-// SAFETY: the map is plain memory, valid for as long as the value lives.
-unsafe impl Send for Map {}
 
-impl Map {
-    pub fn new(f: &File, len: usize, populate: bool) -> Map {
-        let flags = libc::MAP_SHARED | if populate { libc::MAP_POPULATE } else { 0 };
-        let access = libc::PROT_READ | libc::PROT_WRITE;
-        // SAFETY: a fresh map of an open file; the result is checked.
-        let at = unsafe { libc::mmap(std::ptr::null_mut(), len, access, flags, f.as_raw_fd(), 0) };
-        assert_ne!(at, libc::MAP_FAILED);
-        Map { at: at.cast(), len }
+impl Floor {
+    pub fn create(path: &Path, len: usize) -> Floor {
+        let _ = std::fs::remove_file(path);
+        let file = File::create(path).unwrap();
+        // The page cache keeps the file in pieces of this size.
+        let zeros = [0u8; 4 << 10];
+        for at in (0..len).step_by(zeros.len()) {
+            file.write_all_at(&zeros, at as u64).unwrap();
+        }
+        file.sync_all().unwrap();
+        Floor { file, buf: Vec::new(), at: 0, len, index: 0 }
     }
-    pub fn slice(&mut self) -> &mut [u8] {
-        // SAFETY: `at` is a live map of `len` bytes, borrowed for as long as self is.
-        unsafe { std::slice::from_raw_parts_mut(self.at, self.len) }
+
+    pub fn stage(&mut self, group: u64, payload: &[u8]) {
+        self.index += 1;
+        let start = self.buf.len();
+        self.buf.extend_from_slice(&[0; 4]);
+        self.buf.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+        self.buf.extend_from_slice(&group.to_le_bytes());
+        self.buf.extend_from_slice(&self.index.to_le_bytes());
+        self.buf.extend_from_slice(payload);
+        let sum = crc32c::crc32c(&self.buf[start + 4..]);
+        self.buf[start..start + 4].copy_from_slice(&sum.to_le_bytes());
     }
-}
 
-impl Drop for Map {
-    fn drop(&mut self) {
-        // SAFETY: mapped by `new`, unmapped once.
-        unsafe { libc::munmap(self.at.cast(), self.len) };
+    pub fn sync(&mut self) {
+        if self.at + self.buf.len() > self.len {
+            self.at = 0;
+        }
+        self.file.write_all_at(&self.buf, self.at as u64).unwrap();
+        self.file.sync_data().unwrap();
+        self.at += self.buf.len();
+        self.buf.clear();
     }
-}
-
-/// How to fill a file with zeros. The page cache keeps it in pieces of that size.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Space {
-    /// With calls of 1 MiB.
-    Zeroed,
-    /// With calls of 4 KiB.
-    ZeroedSmall,
-}
-
-pub fn make_file(path: &Path, space: Space, len: usize, flags: i32) -> File {
-    let _ = std::fs::remove_file(path);
-    let mut options = OpenOptions::new();
-    options.read(true).write(true);
-    let f = options.clone().create(true).open(path).unwrap();
-    let step = if space == Space::Zeroed { 1 << 20 } else { 4 << 10 };
-    let zeros = vec![0u8; step];
-    for i in 0..len.div_ceil(step) {
-        f.write_all_at(&zeros, (i * step) as u64).unwrap();
-    }
-    f.sync_all().unwrap();
-    options.custom_flags(flags).open(path).unwrap()
-}
-
-pub fn fdatasync(f: &File) {
-    // SAFETY: an open file.
-    assert_eq!(unsafe { libc::fdatasync(f.as_raw_fd()) }, 0);
 }
 
 /// Writes all dirty pages of the file system that has `dir`, so that no measurement pays for them.

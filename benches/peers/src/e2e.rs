@@ -2,6 +2,7 @@
 //! or without a delay, and each has its own durable log.
 
 use crate::delay::{DelayLine, RoundTrip};
+use crate::disk::Floor;
 use crate::raftrs::{fast_config, logger, Lean, Store};
 use crate::rig::client::{Client, Leader};
 use crate::rig::disks::Site;
@@ -25,16 +26,7 @@ pub trait NodeLog: Send {
     fn trim(&mut self, to: u64);
 }
 
-/// No disk at all, so only the threads, the channels and raft-rs are left.
-struct NoLog;
-impl NodeLog for NoLog {
-    fn stage(&mut self, _: &[Entry]) {}
-    fn sync(&mut self, _: &HardState) {}
-    fn trim(&mut self, _: u64) {}
-}
-
-/// A minimal durable log, see `wal.rs`.
-struct FloorLog(crate::wal::Floor);
+struct FloorLog(Floor);
 impl NodeLog for FloorLog {
     fn stage(&mut self, entries: &[Entry]) {
         for e in entries {
@@ -42,9 +34,17 @@ impl NodeLog for FloorLog {
         }
     }
     fn sync(&mut self, _: &HardState) {
-        self.0.flush(true);
+        self.0.sync();
     }
     fn trim(&mut self, _: u64) {}
+}
+
+struct Ext;
+impl raft_engine::MessageExt for Ext {
+    type Entry = Entry;
+    fn index(e: &Entry) -> u64 {
+        e.index
+    }
 }
 
 struct EngineLog {
@@ -54,7 +54,7 @@ struct EngineLog {
 impl NodeLog for EngineLog {
     fn stage(&mut self, entries: &[Entry]) {
         if !entries.is_empty() {
-            self.batch.add_entries::<crate::wal::engine::Ext>(1, entries).unwrap();
+            self.batch.add_entries::<Ext>(1, entries).unwrap();
         }
     }
     fn sync(&mut self, hard: &HardState) {
@@ -69,26 +69,25 @@ impl NodeLog for EngineLog {
 
 #[derive(Clone, Copy)]
 pub enum Kind {
-    None,
     Floor,
     Engine,
 }
 
 fn open_log(kind: Kind, dir: &Path) -> Box<dyn NodeLog> {
     match kind {
-        Kind::None => Box::new(NoLog),
-        Kind::Floor => Box::new(FloorLog(crate::wal::Floor::create(
-            &dir.join("log"),
-            96 << 20,
-            false,
-            crate::disk::Space::ZeroedSmall,
-        ))),
+        Kind::Floor => Box::new(FloorLog(Floor::create(&dir.join("log"), 96 << 20))),
         Kind::Engine => {
             // Three prefilled files of the size of our segments, which are recycled from then on.
-            let mut config = crate::wal::engine::config(dir, true);
-            config.target_file_size = ReadableSize::mb(32);
-            config.purge_threshold = config.target_file_size * 2;
-            config.prefill_limit = Some(config.purge_threshold);
+            let config = raft_engine::Config {
+                dir: dir.to_str().unwrap().into(),
+                // No compression, because the payload is random.
+                batch_compression_threshold: ReadableSize(0),
+                target_file_size: ReadableSize::mb(32),
+                purge_threshold: ReadableSize::mb(64),
+                prefill_for_recycle: true,
+                prefill_limit: Some(ReadableSize::mb(64)),
+                ..Default::default()
+            };
             let e = raft_engine::Engine::open(config).unwrap();
             Box::new(EngineLog { e, batch: raft_engine::LogBatch::default() })
         }
@@ -414,7 +413,6 @@ impl rig::Cluster for Threads {
 
 pub fn run(opts: &Opts) {
     let variants = [
-        ("raft-rs+nodisk", Kind::None, Io::Inline),
         ("raft-rs+floor", Kind::Floor, Io::Inline),
         ("raft-rs+floor-async", Kind::Floor, Io::Async),
         ("raft-rs+raft-engine", Kind::Engine, Io::Inline),
@@ -422,8 +420,8 @@ pub fn run(opts: &Opts) {
     ];
     let subjects = variants.map(|(name, kind, io)| Subject {
         name,
-        is_synced: !matches!(kind, Kind::None),
-        reuses_files: !matches!(kind, Kind::None),
+        is_synced: true,
+        reuses_files: true,
         start: Box::new(move |site| Box::new(Threads::start(site, kind, io))),
     });
     run_e2e(subjects.into(), opts);

@@ -24,7 +24,6 @@ mod delay;
 mod disk;
 #[cfg(feature = "engine")]
 mod e2e;
-mod floor;
 #[path = "../../src/measure/leader.rs"]
 #[rustfmt::skip]
 mod leader;
@@ -52,7 +51,6 @@ mod text;
 #[rustfmt::skip]
 mod turn;
 mod util;
-mod wal;
 
 /// The path under which the shared files know each other.
 mod measure {
@@ -62,34 +60,13 @@ mod report {
     pub(crate) use crate::text;
 }
 
-#[cfg(feature = "count-allocs")]
-#[global_allocator]
-static ALLOC: util::counted::Counting = util::counted::Counting;
-#[cfg(all(feature = "mimalloc", not(feature = "count-allocs")))]
-#[global_allocator]
-static ALLOC: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 const USAGE: &str = "\
 Usage: peers SUBCOMMAND [OPTIONS], with the options of the same subcommand of `figures`
 
-  core             raft-rs's core, and the least that any leader and its followers must do
-  core-fixed       a fixed number of entries, for an instruction counter
-  memory           the bytes of an idle node of raft-rs
-  openraft-memory  the same for a node of openraft that isn't initialized
-  wal              durable appends to raft-engine and to minimal logs
-  e2e              three nodes of raft-rs with their logs
-  openraft         the same for openraft
-  servers          real servers of etcd, Redis and raftkv; needs `--features etcd`";
-
-fn registry() -> subject::Registry {
-    #[allow(unused_mut)]
-    let mut r = subject::Registry::default();
-    #[cfg(feature = "raftrs")]
-    raftrs::register(&mut r);
-    floor::register(&mut r);
-    wal::register(&mut r);
-    r
-}
+  core      raft-rs's core
+  e2e       three nodes of raft-rs with their logs
+  openraft  the same for openraft
+  servers   real servers of etcd, Redis and raftkv; needs `--features etcd`";
 
 fn main() {
     if turn::is_side() {
@@ -109,14 +86,10 @@ fn main() {
         }));
     }
     match what {
-        "core" => core::run(registry(), &opts),
-        "core-fixed" => core::run_fixed(registry(), &opts),
-        "memory" => core::run_memory(registry(), &opts),
+        #[cfg(feature = "raftrs")]
+        "core" => core::run(raftrs::cores(), &opts),
         #[cfg(feature = "openraft")]
         "openraft" => oraft::run(&opts),
-        #[cfg(feature = "openraft")]
-        "openraft-memory" => oraft::run_memory(&opts),
-        "wal" => wal::run(registry(), &opts),
         #[cfg(feature = "engine")]
         "e2e" => e2e::run(&opts),
         #[cfg(feature = "etcd")]

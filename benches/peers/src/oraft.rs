@@ -465,31 +465,3 @@ pub fn run(opts: &Opts) {
     });
     run_e2e(subjects.into(), opts);
 }
-
-/// Heap and resident memory of idle nodes that haven't been initialized.
-pub fn run_memory(opts: &Opts) {
-    let n = opts.num("nodes", 2000);
-    let rt = runtime(0);
-    rt.block_on(async {
-        let (h0, r0) = (heap_in_use(), rss());
-        let t = Instant::now();
-        let mut keep = Vec::new();
-        for id in 1..=n {
-            let r = Raft::new(
-                id,
-                config(VARIANTS[0]),
-                Router::default(),
-                Log::default(),
-                Machine::default(),
-            );
-            keep.push(r.await.unwrap());
-        }
-        let t = t.elapsed();
-        let (h1, r1) = (heap_in_use(), rss());
-        let line =
-            |m: &str, v: f64, u: &str| println!("memory/openraft/follower\t{m}\t{v:.0}\t{u}");
-        line("heap_per_node", (h1 - h0) as f64 / n as f64, "B");
-        line("rss_per_node", (r1 - r0) as f64 / n as f64, "B");
-        line("build_per_node", t.as_nanos() as f64 / n as f64, "ns");
-    });
-}

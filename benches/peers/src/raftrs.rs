@@ -1,4 +1,4 @@
-//! raft-rs (the `raft` crate): its core, and its memory.
+//! raft-rs (the `raft` crate): its core.
 
 use crate::subject::*;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType, Snapshot};
@@ -169,15 +169,7 @@ pub struct Cluster<S: Store> {
 
 impl<S: Store> Cluster<S> {
     pub fn new(n: usize, propose: Propose, config: fn(u64) -> Config) -> Self {
-        Self::with_logger(n, propose, config, &logger())
-    }
-
-    pub fn with_logger(
-        n: usize,
-        propose: Propose,
-        config: fn(u64) -> Config,
-        log: &slog::Logger,
-    ) -> Self {
+        let log = &logger();
         let voters: Vec<u64> = (1..=n as u64).collect();
         let nodes = voters
             .iter()
@@ -283,42 +275,11 @@ impl<S: Store> CoreCluster for Cluster<S> {
     }
 }
 
-/// Returns nodes from groups of three. The caller keeps them alive while it measures the heap.
-pub fn idle_nodes(n: usize, leaders: bool) -> Box<dyn std::any::Any> {
-    let log = logger();
-    let mut keep: Vec<RawNode<MemStorage>> = Vec::with_capacity(n);
-    for _ in 0..n {
-        if leaders {
-            // Only keep the elected leader of the group.
-            let mut c: Cluster<MemStorage> =
-                Cluster::with_logger(3, Propose::Many, tikv_config, &log);
-            keep.push(c.nodes.swap_remove(0).0);
-        } else {
-            keep.push(RawNode::new(&tikv_config(1), MemStorage::make(&[1, 2, 3]), &log).unwrap());
-        }
-    }
-    Box::new(keep)
-}
-
-pub fn register(r: &mut Registry) {
-    fn boxed(c: impl CoreCluster + 'static) -> Box<dyn CoreCluster> {
-        Box::new(c)
-    }
-    r.cores.push((
-        "raft-rs".into(),
-        Box::new(|n| boxed(Cluster::<MemStorage>::new(n, Propose::Each, fast_config))),
-    ));
-    r.cores.push((
-        "raft-rs-many".into(),
-        Box::new(|n| boxed(Cluster::<MemStorage>::new(n, Propose::Many, fast_config))),
-    ));
-    r.cores.push((
-        "raft-rs-many-lean".into(),
-        Box::new(|n| boxed(Cluster::<Lean>::new(n, Propose::Many, fast_config))),
-    ));
-    r.cores.push((
-        "raft-rs-tikv".into(),
-        Box::new(|n| boxed(Cluster::<MemStorage>::new(n, Propose::Each, tikv_config))),
-    ));
-    r.nodes.push(("raft-rs".into(), Box::new(idle_nodes)));
+pub fn cores() -> Vec<(&'static str, MakeCore)> {
+    vec![
+        ("raft-rs", |n| Box::new(Cluster::<MemStorage>::new(n, Propose::Each, fast_config))),
+        ("raft-rs-many", |n| Box::new(Cluster::<MemStorage>::new(n, Propose::Many, fast_config))),
+        ("raft-rs-many-lean", |n| Box::new(Cluster::<Lean>::new(n, Propose::Many, fast_config))),
+        ("raft-rs-tikv", |n| Box::new(Cluster::<MemStorage>::new(n, Propose::Each, tikv_config))),
+    ]
 }

@@ -9,8 +9,8 @@ use crate::rounds::{print_median, take_rounds};
 use crate::text::print;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// Options after the subcommand, as `--key value`, `--key=value` or just `--key`.
 pub struct Opts {
@@ -131,79 +131,4 @@ fn cpu_time() -> Duration {
     // SAFETY: `time` outlives the call.
     assert_eq!(unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) }, 0);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
-
-/// Returns the number of bytes allocated using the C allocator (including its own overhead).
-pub fn heap_in_use() -> u64 {
-    // SAFETY: mallinfo2 only reads the allocator's own counters.
-    let m = unsafe { libc::mallinfo2() };
-    (m.uordblks + m.hblkhd) as u64
-}
-
-pub fn rss() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: u64 = text.split_whitespace().nth(1).unwrap().parse().unwrap();
-    pages * 4096
-}
-
-/// Creates an empty directory in `base`.
-pub fn fresh_dir(base: &Path, name: &str) -> PathBuf {
-    let p = base.join(name);
-    let _ = std::fs::remove_dir_all(&p);
-    std::fs::create_dir_all(&p).unwrap();
-    p
-}
-
-#[cfg(feature = "count-allocs")]
-pub mod counted {
-    use std::alloc::{GlobalAlloc, Layout, System};
-    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-    pub static CALLS: AtomicU64 = AtomicU64::new(0);
-    pub static BYTES: AtomicU64 = AtomicU64::new(0);
-    pub struct Counting;
-    // SAFETY: every call is passed on to the system allocator unchanged.
-    unsafe impl GlobalAlloc for Counting {
-        unsafe fn alloc(&self, l: Layout) -> *mut u8 {
-            CALLS.fetch_add(1, Relaxed);
-            BYTES.fetch_add(l.size() as u64, Relaxed);
-            System.alloc(l)
-        }
-        unsafe fn dealloc(&self, p: *mut u8, l: Layout) {
-            System.dealloc(p, l)
-        }
-        unsafe fn realloc(&self, p: *mut u8, l: Layout, n: usize) -> *mut u8 {
-            CALLS.fetch_add(1, Relaxed);
-            BYTES.fetch_add(n as u64, Relaxed);
-            System.realloc(p, l, n)
-        }
-    }
-}
-
-/// Returns the number of allocations and their size so far, or zeros without
-/// the feature `count-allocs`.
-pub fn allocs() -> (u64, u64) {
-    #[cfg(feature = "count-allocs")]
-    {
-        use std::sync::atomic::Ordering::Relaxed;
-        (counted::CALLS.load(Relaxed), counted::BYTES.load(Relaxed))
-    }
-    #[cfg(not(feature = "count-allocs"))]
-    (0, 0)
-}
-
-/// Payloads that don't repeat within the window of any compressor.
-pub struct Pool {
-    bytes: Vec<u8>,
-    at: usize,
-    len: usize,
-}
-
-impl Pool {
-    pub fn new(len: usize) -> Pool {
-        Pool { bytes: noise((1 << 20) + len, 11), at: 0, len }
-    }
-    pub fn next(&mut self) -> &[u8] {
-        self.at = (self.at + self.len) & ((1 << 20) - 1);
-        &self.bytes[self.at..self.at + self.len]
-    }
 }

@@ -10,6 +10,7 @@
 //! offers the transport what waits there. What the transport [has no room for](super::outlet) stays.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::slice;
 use std::sync::Arc;
 
@@ -283,7 +284,17 @@ impl Links {
                 return false;
             };
 
-            let outcome = MutexGuard::unlocked(state, || post(to, message.encode()));
+            let call = AssertUnwindSafe(|| post(to, message.encode()));
+            let outcome = match MutexGuard::unlocked(state, || catch_unwind(call)) {
+                Ok(outcome) => outcome,
+                // This may be a thread of the program, which then goes on.
+                Err(panic) => {
+                    let (sender, session, now) = state.ends(to);
+                    sender.settle(session, message, Err(SendError::Unreachable), now);
+                    sender.is_busy = false;
+                    resume_unwind(panic)
+                }
+            };
             if outcome.is_ok() {
                 state.served += 1;
                 state.sender(to).served = state.served;

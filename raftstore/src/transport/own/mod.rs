@@ -48,19 +48,21 @@ pub trait Transport: Send + Sync {
     fn start(&self, inbox: Inbox) -> io::Result<()>;
 
     /// Sends a message, or drops it. This is called from several threads, and must not block. It is safe
-    /// if a message arrives in spite of an error.
+    /// if a message arrives in spite of an error. But only return `Full` for one that you have dropped,
+    /// since the retries would otherwise flood your queue.
     ///
     /// A message has a few bytes more than the largest command, or up to about 1 MiB of smaller ones.
     /// A transport may have any limits that let a handshake of 1,400 bytes pass, if it reports them:
     ///
     /// | error | what the store does |
     /// |---|---|
-    /// | [`SendError::Full`] | keeps the content, tries again each millisecond, and packs what has piled up into fewer messages |
+    /// | [`SendError::Full`] | keeps the content, tries again soon, and packs what has piled up into fewer messages |
     /// | [`SendError::TooLarge`] | sends the content in pieces |
     /// | any other | counts the message as lost, and slows down |
     ///
     /// A store keeps about 100 MiB at most for each other store. While anything has waited for half a
-    /// second, it forwards no further commands there, and refuses them as `Busy` if their time runs out.
+    /// second, it forwards no further commands there, and refuses them if their time runs out.
+    /// On a slow link, limit the bytes in your queue, since heartbeats wait behind them.
     fn send(&self, to: StoreId, message: Vec<u8>) -> Result<(), SendError>;
 
     /// Stops receiving, because the store has ended.
@@ -137,7 +139,7 @@ impl IntoPackets for Arc<dyn Transport> {
 /// The unit of time of [`Links`].
 const TICK: Duration = Duration::from_millis(50);
 
-/// The pause before a full transport is tried again.
+/// The pause before a full transport is tried again. It grows by this with each MiB copied in vain.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 const INBOX_BYTES_MAX: usize = 64 << 20;
@@ -317,12 +319,19 @@ impl Running {
         let mut calls = Vec::new();
         while self.retries.take(&mut calls, None) != Woken::Closed {
             calls.clear();
-            while self.flush_all() && !self.retries.sleep(Instant::now() + RETRY_PAUSE) {}
+            while self.flush_all().is_some_and(|again| !self.retries.sleep(again)) {}
         }
     }
 
-    fn flush_all(&self) -> bool {
-        self.links.flush_all(&mut |to, message| self.transport.send(to, message))
+    /// Returns when to try again, unless that can wait for the next tick.
+    fn flush_all(&self) -> Option<Instant> {
+        let mut refused = 0;
+        let is_due = self.links.flush_all(&mut |to, message| {
+            let bytes = message.len();
+            self.transport.send(to, message).inspect_err(|_| refused += bytes)
+        });
+        let pause = RETRY_PAUSE * (1 + (refused >> 20) as u32);
+        is_due.then(|| Instant::now() + pause.min(TICK))
     }
 
     fn carry_out(&self, Actions { lost, troubles }: Actions, receiver: &dyn Receiver) {
@@ -335,7 +344,7 @@ impl Running {
                 log::warn!("store {}: cannot send to store {to}: {trouble}{remark}", self.store);
             }
         }
-        if self.flush_all() {
+        if self.flush_all().is_some() {
             let _ = self.retries.offer((), 0, 1);
         }
     }

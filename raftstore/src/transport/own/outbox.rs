@@ -238,6 +238,12 @@ impl Outbox {
         }
     }
 
+    /// Returns the whole size of the first frame that waits and isn't urgent, or 0.
+    pub(super) fn next_frame_bytes(&self) -> usize {
+        let held = self.waiting.front().and_then(|part| self.frames.get(&part.frame));
+        held.map_or(0, |held| held.frame.len())
+    }
+
     /// Returns the lowest number that this store still repeats.
     pub(super) fn floor(&self) -> u64 {
         self.frames.first_key_value().map_or(self.last_number + 1, |(number, _)| *number)

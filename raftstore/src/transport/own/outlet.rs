@@ -15,9 +15,11 @@ use crate::transport::SendError;
 /// No message is cut to less than this. A hello is larger, and has to fit anyway.
 const MESSAGE_BYTES_MIN: usize = 128;
 
-/// A retry offers twice as much as the transport has ever taken at once, within these bounds.
+/// A retry offers twice as much as the transport has ever taken at once, and at least this.
 const RETRY_BYTES_MIN: usize = 4 << 10;
-const RETRY_BYTES_MAX: usize = 256 << 10;
+
+/// A retry only offers more than this if a single frame is that large.
+const SHARED_BYTES_MAX: usize = 256 << 10;
 
 /// A transport that has taken nothing for this long is offered the smallest messages, once a tick.
 const STALL_TICKS: u64 = 4;
@@ -75,9 +77,9 @@ pub(super) enum Trouble {
 }
 
 impl Outlet {
-    /// Returns the most that the next message should have.
-    pub(super) fn message_bytes(&self) -> usize {
-        let retry = (2 * self.largest_taken).clamp(RETRY_BYTES_MIN, RETRY_BYTES_MAX);
+    /// Returns the most that the next message should have, given the size that its next frame needs.
+    pub(super) fn message_bytes(&self, alone: usize) -> usize {
+        let retry = (2 * self.largest_taken).clamp(RETRY_BYTES_MIN, SHARED_BYTES_MAX.max(alone));
         let offered = self.reduced.or(self.is_backed_up.then_some(retry));
         offered.into_iter().chain(self.limit).min().unwrap_or(usize::MAX)
     }
@@ -118,7 +120,7 @@ impl Outlet {
 
         // Waiting for more room is better than filling the queue with envelopes.
         let known_to_fit = if self.is_stalled(now) { 0 } else { self.largest_taken };
-        let least = (known_to_fit / 4).max(MESSAGE_BYTES_MIN);
+        let least = (known_to_fit / 4).clamp(MESSAGE_BYTES_MIN, SHARED_BYTES_MAX);
         match shape {
             Shape::Flexible if self.is_backed_up && bytes > least => {
                 self.reduced = Some((bytes / 2).max(least));

@@ -68,7 +68,8 @@ impl Sender {
 
         let Session { start, reads_pieces, outbox, intake } = session?;
         let (to_start, floor) = (*start, outbox.floor());
-        let bytes_max = if *reads_pieces { self.outlet.message_bytes() } else { usize::MAX };
+        let alone = ENVELOPE_BYTES + outbox.next_frame_bytes();
+        let bytes_max = if *reads_pieces { self.outlet.message_bytes(alone) } else { usize::MAX };
         let may_share = *reads_pieces && self.outlet.is_backed_up;
 
         let receipts =

@@ -3,6 +3,7 @@
 //! `SEEDS=first..end` replaces the seeds.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{iter, mem};
 
 use bytes::Bytes;
@@ -206,7 +207,7 @@ fn for_each_seed(test: fn(u64)) {
     let seeds = std::env::var("SEEDS").unwrap_or("0..40".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
     for seed in first.parse().unwrap()..end.parse().unwrap() {
-        assert!(std::panic::catch_unwind(|| test(seed)).is_ok(), "seed {seed} fails");
+        assert!(catch_unwind(|| test(seed)).is_ok(), "seed {seed} fails");
     }
 }
 
@@ -234,6 +235,58 @@ fn large_packets_pass_a_limit_on_size() {
             world.check_burst(sizes);
         }
     });
+}
+
+#[test]
+fn large_and_small_packets_share_a_queue_of_their_size() {
+    for_each_seed(|seed| {
+        let mut world = World::limited(seed, |random| Limits {
+            queue_bytes: between(random, 18, 20),
+            is_shared: random.bool(),
+            ..NO_LIMITS
+        });
+        let large = [(); 3].map(|()| between(&mut world.random, 18, 20));
+        world.check_burst(large.into_iter().flat_map(|bytes| [bytes, 10, 20_000]));
+    });
+}
+
+/// Each message may cost a round trip, so a queue that only counts them must get few.
+#[test]
+fn large_packets_take_few_messages_in_a_short_queue() {
+    for_each_seed(|seed| {
+        let (world, random, two) = (World::linked(), &mut Rng::with_seed(seed), STORES[1]);
+        let (links, slots) = (&world.stores[&STORES[0]].links, random.usize(1..5));
+        let (count, bytes) = (random.usize(4..12), between(random, 19, 21));
+        (0..count).for_each(|_| links.add(two, request(bytes)).unwrap());
+
+        // The queue is full at first, so the store can't know what fits.
+        let (mut free, mut taken) = (0, Vec::new());
+        let mut offer = |free: &mut usize, message: Vec<u8>| {
+            *free = free.checked_sub(1).ok_or(SendError::Full)?;
+            taken.push(message.len());
+            Ok(())
+        };
+        while links.flush_all(&mut |_, message| offer(&mut free, message)) {
+            free = random.usize(..=slots);
+            let heartbeat = Body::Heartbeat { commit: 0, read: 0 };
+            links.add(two, raft_packet(STORES[0], two, 1, heartbeat)).unwrap();
+        }
+        assert!(taken.iter().sum::<usize>() > count * bytes);
+        assert!(taken.len() <= count + 11, "{taken:?}");
+        assert!(taken.iter().all(|it| *it < bytes + 200), "{taken:?}");
+    });
+}
+
+#[test]
+fn a_panic_of_the_transport_leaves_the_link_usable() {
+    let world = World::linked();
+    let (links, two) = (&world.stores[&STORES[0]].links, STORES[1]);
+    links.add(two, append(two, 1, Bytes::new())).unwrap();
+    let flush = AssertUnwindSafe(|| links.flush(two, &mut |_, _| panic!("in the program")));
+    assert!(catch_unwind(flush).is_err());
+
+    links.add(two, append(two, 1, Bytes::new())).unwrap();
+    assert_eq!(flushed(links).len(), 1);
 }
 
 #[test]

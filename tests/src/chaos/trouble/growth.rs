@@ -131,7 +131,7 @@ impl TroubleRun<'_> {
     }
 
     /// Adds a store, which no other ever hears if it has an ailment.
-    fn add_store(&mut self, ailment: Option<Ailment>) -> Result<(), String> {
+    pub(super) fn add_store(&mut self, ailment: Option<Ailment>) -> Result<(), String> {
         let (joining, deadline) =
             (Joining::new(self.rng.u64(..), None), self.truth.now + 4 * GRACE);
         let store = loop {

@@ -121,6 +121,9 @@ impl TroubleRun<'_> {
         if !had_vote {
             self.offer_vote(small)?;
             if self.rng.bool() {
+                self.let_newcomer_lead()?;
+            }
+            if self.rng.bool() {
                 self.ask("split", |it| it.split("fill".into(), KvCallback::new(drop)))?;
                 self.run_crowd(&mut [], 2 * GRACE)?;
             }
@@ -165,6 +168,22 @@ impl TroubleRun<'_> {
         if self.has_vote(small) {
             self.object(format!("a store that can't hold the data gets a vote: {small:?}"))?;
         }
+        self.change_stores(&StoreChange::Replicas(self.plan.replicas))?;
+        self.run_crowd(&mut [], GRACE)
+    }
+
+    /// A small learner gets no entries by now, so it knows nothing of this leader.
+    fn let_newcomer_lead(&mut self) -> Result<(), String> {
+        let new = StoreId(self.truth.first().next_store);
+        self.add_store(None)?;
+        self.change_stores(&StoreChange::Replicas(self.plan.replicas + 1))?;
+        self.run_crowd(&mut [], GRACE)?;
+
+        self.changes.is_first_pinned = true;
+        self.ask("let the new store lead", |it| {
+            it.transfer(RegionId::FIRST, new, KvCallback::new(drop));
+        })?;
+        self.run_crowd(&mut [], GRACE)?;
         self.change_stores(&StoreChange::Replicas(self.plan.replicas))?;
         self.run_crowd(&mut [], GRACE)
     }

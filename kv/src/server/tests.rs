@@ -512,6 +512,7 @@ fn the_server_answers_when_the_store_does_not() {
     assert!(client.line().starts_with("-TRYAGAIN "));
     // These responses are too late, and should be ignored.
     server.memory.release();
+    *server.memory.queueing_delay.lock() = Duration::from_secs(3600);
     client.ask("GET k", "$1 v");
 }
 

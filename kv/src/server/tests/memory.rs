@@ -25,7 +25,6 @@ const EPOCH: Epoch = Epoch { version: 1, conf_ver: 1 };
 pub(super) struct Memory {
     state: Mutex<State>,
     pub(super) queueing_delay: Mutex<Duration>,
-    pub(super) has_outage: Mutex<bool>,
 }
 
 struct State {
@@ -37,6 +36,8 @@ struct State {
     failure: Option<Error>,
     /// Rejects writes that add data.
     shortage: Option<Error>,
+    /// A key whose region is down.
+    lost: Option<&'static str>,
     /// Holds back responses.
     holds: bool,
     held: Vec<(Request, KvCallback)>,
@@ -47,13 +48,9 @@ impl Default for Memory {
         let mut machine = KvMachine::in_memory();
         machine.create(Region { version: raftstore::VERSION, ..Region::first(&[StoreId(7)]) });
         let (requests, held) = (Vec::new(), Vec::new());
-        let (failure, shortage, holds) = (None, None, false);
-        let state = State { machine, index: 0, requests, failure, shortage, holds, held };
-        Memory {
-            state: Mutex::new(state),
-            queueing_delay: Mutex::default(),
-            has_outage: Mutex::default(),
-        }
+        let (failure, shortage, lost, holds) = (None, None, None, false);
+        let state = State { machine, index: 0, requests, failure, shortage, lost, holds, held };
+        Memory { state: Mutex::new(state), queueing_delay: Mutex::default() }
     }
 }
 
@@ -73,6 +70,11 @@ impl Memory {
     /// Pretends that there is no space left.
     pub(super) fn fill(&self, why: Error) {
         self.state.lock().shortage = Some(why);
+    }
+
+    /// Fails each request with this key.
+    pub(super) fn lose(&self, key: Option<&'static str>) {
+        self.state.lock().lost = key;
     }
 
     pub(super) fn hold(&self) {
@@ -109,7 +111,7 @@ impl Backend for Memory {
             state.requests.push((request.ops.len(), request.is_read_only()));
             if state.holds {
                 state.held.push((request, callback));
-            } else if request.is_read_only() && state.failure.is_none() {
+            } else if request.is_read_only() && state.failure_of(&request).is_none() {
                 // As in a real store, on the thread that receives the response.
                 let reader = state.machine.reader();
                 let query = Query::new(EPOCH, request, callback).with_reader(reader);
@@ -126,7 +128,7 @@ impl Backend for Memory {
     }
 
     fn has_outage(&self) -> bool {
-        *self.has_outage.lock()
+        self.state.lock().lost.is_some()
     }
 
     fn value_bytes(&self, key: &[u8]) -> usize {
@@ -153,9 +155,15 @@ impl Backend for Memory {
 }
 
 impl State {
+    fn failure_of(&self, request: &Request) -> Option<Error> {
+        let mut keys = request.ops.iter().filter_map(Op::key);
+        let is_lost = self.lost.is_some_and(|lost| keys.any(|key| key == lost.as_bytes()));
+        self.failure.clone().or(is_lost.then_some(Error::StaleCommand))
+    }
+
     fn carry_out(&mut self, request: Request) -> Answer {
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
+        if let Some(failure) = self.failure_of(&request) {
+            return Err(failure);
         }
         let passes = |op: &Op| {
             let state = self.machine.reader().snapshot();
@@ -193,7 +201,9 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn start() -> Running {
-        Running::with(RedisOptions::default())
+        // A test may hold back a response for as long as the machine stalls it.
+        let (answer_timeout, stop_grace) = (PATIENCE, PATIENCE);
+        Running::with(RedisOptions { answer_timeout, stop_grace, ..RedisOptions::default() })
     }
 
     pub(super) fn with(options: RedisOptions) -> Running {

@@ -51,7 +51,7 @@ struct MutantsArgs {
     /// Only use the bugs that name this test suite first, e.g. paper. Can be repeated
     #[arg(long, value_name = "SUITE")]
     caught_by: Vec<String>,
-    /// Only use the bugs that one test of raft, raftstore or kv-db catches
+    /// Only use the bugs that one test of raft, raftstore, kv-db or kv catches
     #[arg(long)]
     quick: bool,
     /// Run this test suite instead of the first one in the list. Can be repeated
@@ -236,6 +236,7 @@ fn package(suite: &str) -> &'static str {
         | "refute" | "server" => HARNESS,
         "raftstore" => "raftstore",
         "kv" => "kv-db",
+        "redis" => "kv",
         _ => "raft",
     }
 }
@@ -395,7 +396,7 @@ impl Suites {
             "crashes" => self.copy.build(suite),
             "refute" => self.copy.build_refute(),
             "node" | "blind" => self.build_test(HARNESS, "--no-default-features --test=node"),
-            "raftstore" | "unit" | "kv" => self.build_test(package(suite), "--lib"),
+            "raftstore" | "unit" | "kv" | "redis" => self.build_test(package(suite), "--lib"),
             _ => self.build_test(package(suite), &format!("--test={suite}")),
         };
         self.programs.insert(suite.to_owned(), program?);
@@ -510,6 +511,7 @@ impl Suites {
         if package(suite) != HARNESS {
             dir.push(match suite {
                 "kv" => "kv/db",
+                "redis" => "kv",
                 "raftstore" => suite,
                 _ => "raft",
             });

@@ -408,3 +408,29 @@ fn a_store_at_the_lowest_data_limit_survives_large_writes() {
     assert_eq!(client.ask("PING").text(), "PONG");
     process.stop().unwrap();
 }
+
+#[test]
+fn a_join_is_only_refused_if_two_stores_would_refuse_each_other() {
+    let Some(first) = Machine::with_owner(USER) else { return };
+    let (_founder, mut client) = first.serve(AS_USER);
+    let join = |command| format!("{command} --join {}", first.address(0));
+    let mut stores = || client.ask("CTL STORES").text().lines().count();
+
+    let second = Machine::new();
+    let mut refused = second.run(&join(AS_ROOT));
+    let status = wait_for("the refusal", LONG, || refused.ended()).unwrap();
+    let reason = format!("as root (uid 0), but the one at {} runs as uid {USER}", first.address(1));
+    assert!(status.code() == Some(2) && second.log().contains(&reason), "{}", second.log());
+    assert_eq!(stores(), 1);
+
+    // This store checks no accounts, although the founder does.
+    let _open = second.run(&(join(AS_ROOT) + " --no-tls"));
+    wait_for("the second store", LONG, || second.log().find("Ctrl-C stops")).unwrap();
+    let third = Machine::with_owner(USER).unwrap();
+    let mut joined = third.run(&join(AS_USER));
+    wait_for("the third store", LONG, || {
+        assert_eq!(joined.ended(), None, "{}", third.log());
+        (stores() == 3).then_some(())
+    })
+    .unwrap();
+}

@@ -1,8 +1,12 @@
 //! Stores with less memory than the others, in a cluster that has never split.
 
-use harness::processes::{LONG, ProcessCluster, RedisReply, wait_for};
+use std::path::Path;
 
-use crate::start;
+use harness::processes::{ChildProcess, LONG, ProcessCluster, RedisReply, wait_for};
+
+use crate::members::wait_for_text;
+use crate::program::run;
+use crate::{PROGRAM, start};
 
 const SMALL: &str = "RAFTKV_MAX_MEMORY=32mb";
 
@@ -38,12 +42,41 @@ fn the_smallest_voter_limits_the_cluster_and_is_named() {
 
 #[test]
 fn a_store_that_is_too_small_for_the_data_does_not_join() {
-    let mut stores = start(1);
+    let stores = start(1);
     assert_eq!(fill(&stores, 48), None);
-    stores.set_variables(1, vec![SMALL.to_owned()]);
-    // This may or may not notice that the process ends.
-    let _ = stores.add();
+    let (data, address) = (stores.data(1).display().to_string(), stores.address(0).to_string());
+    let (code, says) =
+        run(&["server", "--data", &data, "--join", &address, "--max-memory", "32mb"]);
 
-    wait_for("the error", LONG, || stores.log(1).find("but --max-memory is 32 MiB here")).unwrap();
+    // After any other code, systemd would repeat the join.
+    assert!(code == 2 && says.contains("but --max-memory is 32 MiB here"), "{code}: {says}");
     assert_eq!(stores.ask(0, &["CTL", "STORES"]).unwrap().text().lines().count(), 1);
+}
+
+#[test]
+fn ctl_does_not_trust_the_voters_that_a_learner_without_entries_remembers() {
+    let mut stores = start(3);
+    stores.set_variables(3, vec![SMALL.to_owned()]);
+    let small = stores.add().unwrap();
+    let has_voters = |stores: &ProcessCluster, store, voters| {
+        stores.ask(store, &["CTL", "REGIONS"]).filter(|it| it.text().contains(voters))
+    };
+    wait_for("the learner", LONG, || has_voters(&stores, small, " voters=1,2,3 ")).unwrap();
+    assert_eq!(fill(&stores, 48), None);
+    let is_left_out = || (0..3).find_map(|store| stores.log(store).find("gets no more of it"));
+    wait_for("the warning", LONG, is_left_out).unwrap();
+
+    let set = |store, count: &str| {
+        let address = stores.address(store).to_string();
+        ["ctl", "--address", &address, "set", "replicas", count].map(String::from)
+    };
+    let (lower, raise) = (set(0, "1"), set(small, "3"));
+    wait_for("one voter", LONG, || (run(&lower).0 == 0).then_some(())).unwrap();
+    let voter = wait_for("a leader", LONG, || stores.leader()).unwrap();
+    (0..3).filter(|store| *store != voter).for_each(|store| stores.kill(store).unwrap());
+
+    let log = stores.data(0).with_file_name("ctl");
+    let mut ctl = ChildProcess::start(Path::new(PROGRAM), &raise, &log).unwrap();
+    wait_for_text(&log, "the change waits until");
+    assert_eq!(ctl.ended(), None);
 }

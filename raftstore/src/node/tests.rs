@@ -93,6 +93,16 @@ impl Cluster {
         Cluster::new(routes.map(Place::in_dir), set)
     }
 
+    /// Returns a cluster that the first store leads, however long the machine stalls it.
+    fn pinned(set: impl Fn(&mut NodeConfig) + 'static) -> Cluster {
+        let cluster = Cluster::in_dirs(move |config| {
+            config.store.election_ticks = 100_000;
+            set(config);
+        });
+        cluster.nodes[&STORES[0]].campaign(R1);
+        cluster
+    }
+
     fn start(&mut self, id: StoreId) {
         let transport = self.network.transport(id);
         self.start_with(id, transport);
@@ -153,6 +163,12 @@ impl Cluster {
         })
     }
 
+    /// Retries a read while it is refused, as during an election.
+    fn must_read(&self, from: StoreId) -> Outcome {
+        let is_answer = |outcome: &Outcome| !matches!(outcome, Outcome::Refused(_));
+        wait("a read", || Some(self.answers.wait(self.read(from))).filter(is_answer))
+    }
+
     fn finish(mut self) {
         let nodes = std::mem::take(&mut self.nodes);
         nodes.values().for_each(|node| node.0.tell(Input::Stop));
@@ -178,7 +194,7 @@ fn wait<T>(what: &str, mut is_there: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 fn reads_see_the_writes_of_many_clients() {
-    let cluster = Cluster::in_dirs(|_| {});
+    let cluster = Cluster::pinned(|_| {});
     let leader = cluster.must_apply(&STORES, "first");
     let mut ids: Vec<_> = (0..2000).map(|n| cluster.propose(leader, &n.to_string())).collect();
     for id in ids.drain(..) {
@@ -208,7 +224,7 @@ fn a_slow_command_shows_in_the_stage_apply() {
 
 #[test]
 fn a_restart_keeps_everything_acknowledged() {
-    let mut cluster = Cluster::in_dirs(|config| config.store.compact_entries = 100);
+    let mut cluster = Cluster::pinned(|config| config.store.compact_entries = 100);
     let leader = cluster.must_apply(&STORES, "first");
     let ids: Vec<_> = (0..1000).map(|n| cluster.propose(leader, &n.to_string())).collect();
     ids.iter().for_each(|&id| assert!(matches!(cluster.answers.wait(id), Outcome::Applied(_))));
@@ -217,19 +233,23 @@ fn a_restart_keeps_everything_acknowledged() {
         assert!(cluster.nodes[&store].shutdown().is_ok());
         assert!(cluster.nodes[&store].is_ended());
     }
+    cluster.set = Box::new(|config| config.store.compact_entries = 100);
     STORES.iter().for_each(|&store| cluster.start(store));
     cluster.must_apply(&STORES, "last");
     for store in STORES {
-        assert_eq!(cluster.answers.wait(cluster.read(store)), Outcome::Read(1002));
+        assert_eq!(cluster.must_read(store), Outcome::Read(1002));
     }
     cluster.finish();
 }
 
 #[test]
 fn stopping_the_leader_hands_over_at_once() {
-    // With elections this slow, another leader can only be the result of a transfer.
-    let cluster = Cluster::in_dirs(|config| config.store.election_ticks = 6000);
-    cluster.nodes[&STORES[0]].campaign(R1);
+    // Another leader can only be the result of a transfer.
+    let cluster = Cluster::pinned(|config| {
+        if config.store.store == STORES[0] {
+            config.stop_timeout = 2 * LONG;
+        }
+    });
     let leader = cluster.must_apply(&STORES, "first");
     let pending: Vec<_> = (0..100).map(|n| cluster.propose(leader, &n.to_string())).collect();
     let started = Instant::now();
@@ -265,7 +285,7 @@ fn a_stop_leaves_a_durable_record_after_the_last_batch() {
 /// K5: a command must not be reported as failed if it could still be committed.
 #[test]
 fn a_leader_without_followers_stops_in_bounded_time() {
-    let cluster = Cluster::in_dirs(|config| config.stop_timeout = Duration::from_millis(200));
+    let cluster = Cluster::pinned(|config| config.stop_timeout = Duration::from_millis(200));
     let leader = cluster.must_apply(&STORES, "first");
     cluster.network.add_filter(Arc::new(|_, _, _| false));
     let pending = cluster.propose(leader, "x");
@@ -281,7 +301,7 @@ fn a_leader_without_followers_stops_in_bounded_time() {
 
 #[test]
 fn clients_are_refused_when_too_many_wait() {
-    let cluster = Cluster::in_dirs(|config| config.requests_max = 10);
+    let cluster = Cluster::pinned(|config| config.requests_max = 10);
     let leader = cluster.must_apply(&STORES, "first");
     cluster.network.add_filter(Arc::new(|_, _, _| false));
     wait("a refusal", || {
@@ -294,7 +314,7 @@ fn clients_are_refused_when_too_many_wait() {
     let asked = cluster.asked.load(Ordering::Relaxed);
     assert!(asked < 10_000, "{asked} were accepted");
     cluster.network.clear_filters();
-    // The queue becomes free when the entries are either applied or replaced by another leader.
+    // The queue becomes free when the entries are applied.
     let next = wait("room", || {
         let leader = cluster.leader(&STORES);
         let id = cluster.propose(leader, "y");
@@ -411,13 +431,13 @@ fn m12_a_wiped_store_ends_and_makes_no_quorum() {
     );
     cluster.start(one);
     cluster.must_apply(&[one, three], "third");
-    assert_eq!(cluster.answers.wait(cluster.read(three)), Outcome::Read(3));
+    assert_eq!(cluster.must_read(three), Outcome::Read(3));
     cluster.finish();
 }
 
 #[test]
 fn a_machine_that_panics_or_halts_ends_its_store() {
-    let cluster = Cluster::in_dirs(|_| {});
+    let cluster = Cluster::pinned(|_| {});
     let leader = cluster.must_apply(&STORES, "first");
     let (id, callback) = cluster.asker();
     // The region is stored in two places, and they should agree.
@@ -431,7 +451,7 @@ fn a_machine_that_panics_or_halts_ends_its_store() {
     assert_eq!(cluster.answers.wait(id), Outcome::Unknown(Unknown::ShuttingDown));
     cluster.finish();
 
-    let cluster = Cluster::in_dirs(|_| {});
+    let cluster = Cluster::pinned(|_| {});
     let leader = cluster.must_apply(&STORES, "first");
     cluster.propose(leader, "panic");
     let error = cluster.nodes[&leader].wait().expect_err("its machine panics");
@@ -445,7 +465,7 @@ fn a_machine_that_panics_or_halts_ends_its_store() {
 fn a_suspended_loop_does_not_trust_its_lease() {
     let cluster = Cluster::in_dirs(|config| config.store.read_mode = ReadMode::Lease);
     let old = cluster.must_apply(&STORES, "first");
-    assert_eq!(cluster.answers.wait(cluster.read(old)), Outcome::Read(1));
+    assert_eq!(cluster.must_read(old), Outcome::Read(1));
     // Holding this lock blocks the ready loop as soon as it sends a message.
     let gate = Arc::new(Mutex::new(()));
     let held = gate.lock();
@@ -513,8 +533,7 @@ fn requests_between_stores_are_answered() {
 /// A request without a reply has an unknown outcome, so its client would get an error.
 #[test]
 fn a_stopping_leader_replies_until_the_next_one_has_announced_itself() {
-    let cluster = Cluster::in_dirs(|config| {
-        config.store.election_ticks = 6000;
+    let cluster = Cluster::pinned(|config| {
         if config.store.store == STORES[0] {
             config.stop_timeout = 2 * LONG;
         }
@@ -525,7 +544,6 @@ fn a_stopping_leader_replies_until_the_next_one_has_announced_itself() {
         node.set_service(Arc::clone(&service) as Arc<dyn Service>);
         service
     });
-    old.campaign(R1);
     cluster.must_apply(&STORES, "first");
 
     cluster.network.add_filter(Arc::new(|_, to, packet| {

@@ -23,7 +23,7 @@ fn stores_talk_over_tcp() {
     let ids: Vec<_> = (0..500).map(|n| cluster.propose(leader, &n.to_string())).collect();
     ids.iter().for_each(|&id| assert!(matches!(cluster.answers.wait(id), Outcome::Applied(_))));
     for store in STORES {
-        assert_eq!(cluster.answers.wait(cluster.read(store)), Outcome::Read(502));
+        assert_eq!(cluster.must_read(store), Outcome::Read(502));
     }
     let started = Instant::now();
     assert!(cluster.nodes[&leader].shutdown().is_ok());

@@ -141,6 +141,20 @@ impl Finding {
         lines
     }
 
+    /// Returns a line on the log of each server, as it is at the failure.
+    pub fn logs(&self) -> Vec<String> {
+        let mut run = Run::new(&self.setup);
+        self.moves.iter().for_each(|step| _ = play_caught(&mut run, step));
+
+        let logs = run.net.nodes.iter().map(|(n, node)| {
+            let raw = &node.raw;
+            let entry = |index| raw.term_at(index).map_or("?".into(), |it| format!("{index}@{it}"));
+            let entries = Vec::from_iter((1..=raw.last().index).map(entry)).join(" ");
+            format!("n{n}: term {}, commit {}, log [{entries}]", raw.term(), raw.commit())
+        });
+        logs.collect()
+    }
+
     pub fn script(&self) -> String {
         let block = |(line, says): &(String, String)| format!("\n# {says}\n{line}\n----\nok\n");
         let blocks: String = self.story().iter().map(block).collect();

@@ -19,7 +19,7 @@ use raftkv_refute::search::{Tried, try_seed};
 
 /// Search for a run of the Raft core that breaks Figure 3, serves a stale read, or panics
 ///
-/// Exits with 1 if there is one, with 3 if only progress has failed, and otherwise with 0.
+/// Exits with 1 if there is one, with 3 if only progress has failed, with 2 after an error, and otherwise with 0.
 #[derive(Parser)]
 #[command(name = "refute", bin_name = "cargo refute")]
 struct RefuteArgs {
@@ -27,7 +27,7 @@ struct RefuteArgs {
     #[arg(long)]
     seed: Option<u64>,
     /// How long to search, e.g. 10s or 1h
-    #[arg(long, default_value = "50s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "50s", value_parser = budget)]
     budget: Duration,
     /// Stop after this many runs, even if the budget lasts
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
@@ -84,11 +84,16 @@ fn main() -> ExitCode {
     println!("Searching with --seed {seed}, for at most {budget}.");
 
     let began = Instant::now();
-    let reported = search(&args, seed).and_then(|it| report(it, began.elapsed(), &args.save));
+    let reported = search(&args, seed).and_then(|it| report(it, seed, began.elapsed(), &args.save));
     ExitCode::from(reported.unwrap_or_else(|why| {
         eprintln!("refute: {why}");
         2
     }))
+}
+
+fn budget(text: &str) -> Result<Duration, &'static str> {
+    let budget = humantime::parse_duration(text).ok().filter(|it| !it.is_zero());
+    budget.ok_or("give a time such as 10s, 5m or 1h")
 }
 
 fn sizes(text: &str) -> Result<RangeInclusive<u64>, String> {
@@ -186,7 +191,7 @@ impl Outcome {
 }
 
 /// Prints the outcome, and returns the exit code.
-fn report(outcome: Outcome, time: Duration, dir: &Path) -> Result<u8, String> {
+fn report(outcome: Outcome, seed: u64, time: Duration, dir: &Path) -> Result<u8, String> {
     let Outcome { tried, violation, stuck, stuck_runs } = outcome;
     let (runs, seconds) = (tried.runs.values().sum(), time.as_secs_f64());
     let code = if stuck.is_some() { 3 } else { 0 };
@@ -195,7 +200,8 @@ fn report(outcome: Outcome, time: Duration, dir: &Path) -> Result<u8, String> {
         explain(&finding.shrunk(), &dir.join("no_progress.txt"))?;
     }
     if let Some((number, finding)) = violation {
-        println!("\nREFUTED by run {}, after {seconds:.1} s:", number + 1);
+        let (run, seed) = (number + 1, seed.wrapping_add(number));
+        println!("\nREFUTED by run {run}, after {seconds:.1} s. Its own seed is {seed}:");
         explain(&finding.shrunk(), &dir.join("violation.txt"))?;
         return Ok(1);
     }
@@ -215,6 +221,8 @@ fn explain(finding: &Finding, path: &Path) -> Result<(), String> {
     let story = finding.story();
     let width = story.iter().map(|(line, _)| line.len()).max().unwrap_or(0);
     story.iter().for_each(|(line, says)| println!("  {line:width$}  {says}"));
+    println!("\nAt the end, with each entry as index@term, or ? if it is compacted:");
+    finding.logs().iter().for_each(|log| println!("  {log}"));
     if let (Failure::Panic(_), Some(place)) = (&finding.failure, PANIC_PLACE.take()) {
         println!("\nThe panic is at {}.", place.rsplit("../").next().unwrap_or(&place));
     }

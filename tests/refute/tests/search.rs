@@ -45,7 +45,9 @@ fn a_finding_loses_all_that_it_does_not_need() {
     let finding = Finding::of(&setup, &moves).expect("a failure");
     assert!(matches!(finding.failure, Failure::NoProgress(_)), "{}", finding.failure);
     assert_eq!(finding.story()[1].1, "n1 campaigns, and reaches n1, n2 and n3. n1 leads term 1.");
-    let lines: Vec<String> = finding.shrunk().story().into_iter().map(|(line, _)| line).collect();
+    let shrunk = finding.shrunk();
+    assert_eq!(shrunk.logs(), ["n1: term 1, commit 2, log [1@1 2@1 3@1]"]);
+    let lines: Vec<String> = shrunk.story().into_iter().map(|(line, _)| line).collect();
     assert_eq!(lines, ["group 1", "elect 1", "change-members 1 v5", "end-faults"]);
 }
 
@@ -68,7 +70,7 @@ fn the_program_says_what_it_has_tried_and_refuses_wrong_sizes() {
     for expected in [" 150 groups of 5 servers", " 0 changes of members proposed", "no proof"] {
         assert!(says.contains(expected), "{says}");
     }
-    for wrong in ["--servers 8", "--servers 5-3", "--budget soon", "--moves 0"] {
+    for wrong in ["--servers 8", "--servers 5-3", "--budget soon", "--budget 0s", "--moves 0"] {
         assert_eq!(refute(wrong).0, Some(2), "{wrong}");
     }
 }

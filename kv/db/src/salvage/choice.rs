@@ -2,8 +2,8 @@
 //!
 //! 1. Of the replicas of one region, the most up-to-date log wins, as in an election (§5.4.1), unless
 //!    it lacks an entry that another one knows to be committed.
-//! 2. Where regions overlap, the higher version wins. Regions that were merged away, and replicas that
-//!    have lost in the first step, only fill gaps.
+//! 2. Where regions overlap, the higher version wins, unless the other provably still has its keys.
+//!    Regions that were merged away, and replicas that have lost in the first step, only fill gaps.
 //!
 //! `combine` then gives out the keys, one history after the other, and `locks` settles their locks.
 //!
@@ -155,8 +155,9 @@ impl Candidates {
         let is_live = |it| !self.is_absorbed(it) && !self.is_retired(it);
         let newest = self.newest.values().map(|it| (is_live(it), it));
         let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (false, it))).collect();
-        all.sort_by_key(|(is_live, it)| {
-            Reverse((*is_live, it.state.region.epoch.version, it.committed.epoch.version))
+        all.sort_by_cached_key(|&(is_live, it)| {
+            let versions = (it.state.region.epoch.version, it.committed.epoch.version);
+            Reverse((is_live, is_live && self.owns_its_keys(it), versions))
         });
 
         let mut gaps = Gaps::all();
@@ -165,6 +166,12 @@ impl Candidates {
             (replica, if is_current { self.loss(replica) } else { Some(Risk::Outdated) })
         });
         judged.collect()
+    }
+
+    /// Returns whether no other region can have taken a replica's keys, since that would be in its
+    /// log. One with a higher version then has a merge that a repair has undone.
+    fn owns_its_keys(&self, replica: &Replica) -> bool {
+        !self.layer.is_given_up && !locks::is_merging(replica) && self.loss(replica).is_none()
     }
 
     fn is_retired(&self, replica: &Replica) -> bool {

@@ -86,6 +86,15 @@ fn a_merge_that_the_survivors_have_replaced_hides_nothing() {
     assert_eq!(pairs(&after_repair([own(), own(), (&[], lost)])), "a=new n=lost z=lost");
 }
 
+/// The merge is in the tail of an old copy, and its neighbor has taken writes since.
+#[test]
+fn a_merge_that_a_repair_has_undone_takes_no_keys_from_a_quorum() {
+    let tail = || Replica { commit: LogId::new(2, 8), ..alone_on(3, merged((2, 9), "undone")) };
+    let own = || (&[3][..], vec![right((2, 50), "new")]);
+    let stores = [own(), own(), (&[], vec![tail()]), (&[3], vec![tail()])];
+    assert_eq!(pairs(&after_repair(stores)), "a=undone n=new z=new");
+}
+
 #[test]
 fn a_region_that_waits_for_a_merge_only_gives_way_to_a_lost_neighbor() {
     for (neighbor_on, expected) in [(2, "a=lost n=lost z=lost"), (4, "a=lost n=v z=v")] {

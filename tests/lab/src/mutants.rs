@@ -163,6 +163,9 @@ fn planted(root: &Path, lists: &[List]) -> Result<Sources, String> {
     for file in CRATE_ROOTS {
         sources.set(file, sources.text(file)? + SWITCH);
     }
+    // The tests of `kv` don't compile without this page.
+    let page = "docs/server/metrics.md";
+    sources.set(page, std::fs::read_to_string(root.join(page)).unwrap_or_default());
     Ok(sources)
 }
 

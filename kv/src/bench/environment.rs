@@ -80,7 +80,7 @@ const BLOCK: [u8; 4096] = [0x5a; 4096];
 /// Measure at most this many syncs.
 const SYNCS: usize = 256;
 const FILE_BYTES: u64 = (SYNCS * BLOCK.len()) as u64;
-const SYNC_TIME: Duration = Duration::from_secs(2);
+const TIME_MAX: Duration = Duration::from_secs(2);
 const HAND_OVERS: usize = 2000;
 
 /// Lower bounds for the latency of a request, in nanoseconds.
@@ -109,7 +109,7 @@ fn syncs(disk: &dyn Disk) -> io::Result<Vec<u64>> {
     disk.create_log(NAME, FILE_BYTES, &|_| true)?;
     let mut file = disk.append_log(NAME)?;
     let (mut times, begin) = (Vec::new(), Instant::now());
-    while times.len() < SYNCS && begin.elapsed() < SYNC_TIME {
+    while times.len() < SYNCS && begin.elapsed() < TIME_MAX {
         let start = Instant::now();
         file.append(&BLOCK)?;
         file.sync()?;
@@ -127,8 +127,9 @@ fn hand_over() -> io::Result<u64> {
         // Ends when the main thread drops its channels.
         while asked.recv().is_ok() && back.send(()).is_ok() {}
     })?;
-    let mut times = Vec::with_capacity(HAND_OVERS);
-    for _ in 0..HAND_OVERS {
+    let (mut times, begin) = (Vec::with_capacity(HAND_OVERS), Instant::now());
+    // On a busy machine, each may take many time slices.
+    while times.len() < HAND_OVERS && begin.elapsed() < TIME_MAX {
         let start = Instant::now();
         if there.send(()).is_err() || answered.recv().is_err() {
             break;

@@ -155,23 +155,36 @@ impl Candidates {
         let is_live = |it| !self.is_absorbed(it) && !self.is_retired(it);
         let newest = self.newest.values().map(|it| (is_live(it), it));
         let mut all: Vec<_> = newest.chain(self.spares.iter().map(|it| (false, it))).collect();
-        all.sort_by_cached_key(|&(is_live, it)| {
-            let versions = (it.state.region.epoch.version, it.committed.epoch.version);
-            Reverse((is_live, is_live && self.owns_its_keys(it), versions))
+        all.sort_by_key(|(is_live, it)| {
+            Reverse((*is_live, it.state.region.epoch.version, it.committed.epoch.version))
         });
 
-        let mut gaps = Gaps::all();
-        let judged = all.into_iter().map(|(is_live, replica)| {
-            let is_current = is_live && gaps.fill(&replica.range()) == [replica.range()];
-            (replica, if is_current { self.loss(replica) } else { Some(Risk::Outdated) })
-        });
-        judged.collect()
+        let (mut gaps, mut ranked) = (Gaps::all(), Vec::new());
+        for (is_live, replica) in all {
+            if is_live && gaps.fill(&replica.range()) == [replica.range()] {
+                ranked.push((replica, self.loss(replica)));
+            } else if is_live && self.owns_its_keys(replica) {
+                ranked.insert(0, (replica, None));
+            } else {
+                ranked.push((replica, Some(Risk::Outdated)));
+            }
+        }
+        ranked
     }
 
-    /// Returns whether no other region can have taken a replica's keys, since that would be in its
-    /// log. One with a higher version then has a merge that a repair has undone.
+    /// Returns whether a replica still has its keys, although one with a higher version overlaps it.
+    /// That one's merge never committed, or this one's complete log would show it.
     fn owns_its_keys(&self, replica: &Replica) -> bool {
-        !self.layer.is_given_up && !locks::is_merging(replica) && self.loss(replica).is_none()
+        let own = &replica.state.region;
+        let has_taken_keys = |other: &Region| {
+            other.epoch.version > own.epoch.version
+                && (other.contains(&own.start_key) || own.contains(&other.start_key))
+        };
+        !self.layer.is_given_up
+            && !self.newest.values().any(|other| has_taken_keys(&other.committed))
+            && !self.directory.is_gone(own.id)
+            && !locks::is_merging(replica)
+            && self.loss(replica).is_none()
     }
 
     fn is_retired(&self, replica: &Replica) -> bool {

@@ -86,13 +86,32 @@ fn a_merge_that_the_survivors_have_replaced_hides_nothing() {
     assert_eq!(pairs(&after_repair([own(), own(), (&[], lost)])), "a=new n=lost z=lost");
 }
 
-/// The merge is in the tail of an old copy, and its neighbor has taken writes since.
+/// Returns a replica of a lost region, whose tail absorbs its neighbor.
+fn with_merge_in_tail() -> Replica {
+    let committed = alone_on(3, left((2, 8), "")).committed;
+    Replica { committed, commit: LogId::new(2, 8), ..alone_on(3, merged((2, 9), "tail")) }
+}
+
 #[test]
 fn a_merge_that_a_repair_has_undone_takes_no_keys_from_a_quorum() {
-    let tail = || Replica { commit: LogId::new(2, 8), ..alone_on(3, merged((2, 9), "undone")) };
     let own = || (&[3][..], vec![right((2, 50), "new")]);
-    let stores = [own(), own(), (&[], vec![tail()]), (&[3], vec![tail()])];
-    assert_eq!(pairs(&after_repair(stores)), "a=undone n=new z=new");
+    let tail = || vec![with_merge_in_tail()];
+    let salvaged = after_repair([own(), own(), (&[], tail()), (&[3], tail())]);
+    assert_eq!(pairs(&salvaged), "a=tail n=new z=new");
+    assert_eq!(
+        salvaged.warnings,
+        [keys("\0", "m", Risk::BeforeRepair), keys("\0", "m", Risk::Uncommitted)]
+    );
+}
+
+#[test]
+fn a_quorum_keeps_no_keys_from_a_merge_that_may_have_committed() {
+    let known = || alone_on(3, merged((2, 9), "tail"));
+    let waiting = locked_for(Home::Locked(HOME), Scope::Merge);
+    for (neighbor, merged) in [(right((2, 5), "old"), known()), (waiting, with_merge_in_tail())] {
+        let salvaged = choose([vec![neighbor.clone()], vec![neighbor], vec![], vec![merged]]);
+        assert_eq!(pairs(&salvaged), "a=tail n=tail z=tail");
+    }
 }
 
 #[test]

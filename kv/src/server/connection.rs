@@ -261,7 +261,8 @@ impl Connection {
                 && !(self.mixing.on_change() && backend.runs_mixed_programs()))
                 || world.is_memory_scarce()
                 || backend.has_outage()
-                || batch.reply_bytes(|key| backend.value_bytes(key)) >= OUTPUT_BYTES_MAX)
+                || self.output.len() + batch.reply_bytes(|key| backend.value_bytes(key))
+                    >= OUTPUT_BYTES_MAX)
     }
 
     /// Moves the next command to `args`, or returns false if it's incomplete.

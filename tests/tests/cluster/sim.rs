@@ -102,6 +102,20 @@ fn recover_follows_a_repair_whose_survivor_is_lost() {
     chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
 }
 
+/// In this seed, a survivor has a split in its tail, and gets the child as a snapshot with fewer keys.
+#[test]
+fn recover_keeps_the_keys_that_a_tail_splits_off_for_an_existing_child() {
+    let seed = 1_100_577_767_410;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
+/// In this seed, a repaired region waits for its merge, while the lost stores have gone on to split it.
+#[test]
+fn recover_needs_no_consent_for_a_repaired_region_that_the_lost_stores_have_split() {
+    let seed = 1_100_577_767_420;
+    chaos::run(seed).unwrap_or_else(|found| fail(seed, &found));
+}
+
 /// In these seeds, a survivor of the first of two repairs is listed among the stores that it has
 /// outlasted, or has never heard of one of their regions or merges.
 #[test]

@@ -105,6 +105,7 @@ struct Replay<'a> {
     store: StoreId,
     machine: KvMachine,
     log: &'a StartVerdict,
+    replicas: Vec<Replica>,
     /// Describes the entries of each region that can't be applied.
     left_out: BTreeMap<RegionId, String>,
 }
@@ -196,23 +197,29 @@ fn replay(
     }
 
     let mut regions: Vec<RegionId> = machine.recovered().iter().map(|it| it.region.id).collect();
-    let mut replay = Replay { store: record.store, machine, log, left_out: BTreeMap::new() };
+    let mut replay = Replay {
+        store: record.store,
+        machine,
+        log,
+        replicas: Vec::new(),
+        left_out: BTreeMap::new(),
+    };
     let mut next = 0;
     while let Some(&region) = regions.get(next) {
         regions.extend(replay.apply(region, |log| log.hard_state.commit)?);
         next += 1;
     }
 
-    let replicas = regions.into_iter().map(|id| {
+    for id in regions {
         let RegionState { region, applied, .. } = replay.current(id).0;
-        replay.finish(id, &region, applied)
-    });
-    let replicas = replicas.collect::<Result<_, _>>()?;
+        let replica = replay.finish(id, &region, applied)?;
+        replay.replicas.push(replica);
+    }
     let last = |log: &GroupLog| LogId { term: term_at(log, log.last), index: log.last };
     let logs = log.recovered.groups.iter().map(|(region, log)| (*region, last(log))).collect();
     Ok(Survivor {
         store: record.store,
-        replicas,
+        replicas: replay.replicas,
         logs,
         flaw: joined(replay.left_out.into_values()),
         end: None,
@@ -228,16 +235,34 @@ impl Replay<'_> {
         committed: &Arc<Region>,
         commit: LogId,
     ) -> Result<Replica, ReplayError> {
-        let children = self.apply(id, |log| log.last)?;
+        let (mut children, mut now) = (Vec::new(), self.replica(id, committed, commit));
+        loop {
+            let next = now.state.applied.index + 1;
+            let split_off = self.apply(id, |_| next)?;
+            let before = std::mem::replace(&mut now, self.replica(id, committed, commit));
+            if now.state.applied.index < next {
+                break;
+            }
+            // A split makes no child that a snapshot has made, although that may have fewer keys.
+            let (old, end) = (&before.state.region, &now.state.region.end_key);
+            if split_off.is_empty() && *end != old.end_key && old.contains(end) {
+                self.replicas.push(before);
+            }
+            children.extend(split_off);
+        }
+
         let heirs = children.into_iter().map(|id| self.finish(id, committed, LogId::ZERO));
         let heirs = heirs.collect::<Result<_, _>>()?;
-
-        let (state, data) = self.current(id);
-        let terms = self.log.recovered.groups.get(&id).map_or(Vec::new(), |log| log.terms.clone());
-        let committed = Arc::clone(committed);
         let is_changing =
-            self.last_conf_ver(&state).is_some_and(|it| it < state.region.epoch.conf_ver);
-        Ok(Replica { store: self.store, state, data, committed, commit, terms, heirs, is_changing })
+            self.last_conf_ver(&now.state).is_some_and(|it| it < now.state.region.epoch.conf_ver);
+        Ok(Replica { heirs, is_changing, ..now })
+    }
+
+    fn replica(&self, id: RegionId, committed: &Arc<Region>, commit: LogId) -> Replica {
+        let ((state, data), committed) = (self.current(id), Arc::clone(committed));
+        let terms = self.log.recovered.groups.get(&id).map_or(Vec::new(), |log| log.terms.clone());
+        let (store, heirs) = (self.store, Vec::new());
+        Replica { store, state, data, committed, commit, terms, heirs, is_changing: false }
     }
 
     /// Returns the `conf_ver` under which the last entry was proposed, if that is a command in the log.
@@ -259,7 +284,7 @@ impl Replay<'_> {
     fn apply(
         &mut self,
         id: RegionId,
-        until: fn(&GroupLog) -> Index,
+        until: impl Fn(&GroupLog) -> Index,
     ) -> Result<Vec<RegionId>, ReplayError> {
         let StartVerdict { recovered, reader, .. } = self.log;
 

@@ -83,6 +83,17 @@ fn pick<'a>(layers: &'a [Candidates], gaps: &mut Gaps) -> (Vec<Pick<'a>>, Homes<
                 continue;
             }
 
+            // Only its open merge has brought it here, where the splits of another history overlap it.
+            let is_whole_in = |own: &Candidates| {
+                own.layer.stores.contains(&replica.store)
+                    && own.newest.get(&replica.id()).is_some_and(|it| it.state == replica.state)
+                    && own.loss(replica).is_none()
+            };
+            let is_merged = layer.is_absorbed(replica) || layer.directory.is_gone(replica.id());
+            if is_merging(replica) && !is_merged && newer.iter().any(is_whole_in) {
+                loss.take_if(|it| *it == Risk::Outdated);
+            }
+
             // A region that no newer layer has continued must reach its row in the newest directory.
             let is_continued = newer.iter().any(|it| it.kept(replica.id()).is_some());
             if !is_continued && is_ahead(&layers[0].directory, &replica.state.region) {

@@ -75,7 +75,7 @@ impl Survivor {
     }
 }
 
-/// A region after all entries of one store's log.
+/// A region after the entries of one store's log.
 #[derive(Clone)]
 pub(super) struct Replica {
     pub(super) store: StoreId,
@@ -227,7 +227,7 @@ fn replay(
     })
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
     /// Applies the rest of a region's log.
     fn finish(
         &mut self,
@@ -235,22 +235,22 @@ impl Replay<'_> {
         committed: &Arc<Region>,
         commit: LogId,
     ) -> Result<Replica, ReplayError> {
-        let (mut children, mut now) = (Vec::new(), self.replica(id, committed, commit));
-        loop {
-            let next = now.state.applied.index + 1;
-            let split_off = self.apply(id, |_| next)?;
-            let before = std::mem::replace(&mut now, self.replica(id, committed, commit));
-            if now.state.applied.index < next {
-                break;
-            }
+        let mut children = Vec::new();
+        for split in self.splits(id)? {
+            children.extend(self.apply(id, |_| split - 1)?);
+            let before = self.replica(id, committed, commit);
+            let split_off = self.apply(id, |_| split)?;
+
             // A split makes no child that a snapshot has made, although that may have fewer keys.
-            let (old, end) = (&before.state.region, &now.state.region.end_key);
-            if split_off.is_empty() && *end != old.end_key && old.contains(end) {
+            let has_split = self.current(id).0.region.end_key != before.state.region.end_key;
+            if has_split && split_off.is_empty() && committed.id == id {
                 self.replicas.push(before);
             }
             children.extend(split_off);
         }
+        children.extend(self.apply(id, |log| log.last)?);
 
+        let now = self.replica(id, committed, commit);
         let heirs = children.into_iter().map(|id| self.finish(id, committed, LogId::ZERO));
         let heirs = heirs.collect::<Result<_, _>>()?;
         let is_changing =
@@ -263,6 +263,33 @@ impl Replay<'_> {
         let terms = self.log.recovered.groups.get(&id).map_or(Vec::new(), |log| log.terms.clone());
         let (store, heirs) = (self.store, Vec::new());
         Replica { store, state, data, committed, commit, terms, heirs, is_changing: false }
+    }
+
+    /// Returns the entries that a region has yet to apply, and that may split it.
+    fn splits(&self, id: RegionId) -> Result<Vec<Index>, WalError> {
+        let (mut next, mut splits) = (self.current(id).0.applied.index + 1, Vec::new());
+        let end = self.continuation(id).map_or(0, |log| log.last + 1);
+        while next < end {
+            let entries = self.log.reader.entries(id, next..end, READ_BYTES)?;
+            for entry in entries.iter() {
+                if let Ok(Content::Application(command)) = Content::decode(entry.entry, id)
+                    && KvMachine::may_split(&command.body)
+                {
+                    splits.push(entry.id.index);
+                }
+            }
+            next += entries.len() as Index;
+        }
+        Ok(splits)
+    }
+
+    /// Returns a region's log, unless the checkpoint has the data of an earlier replica.
+    fn continuation(&self, id: RegionId) -> Option<&'a GroupLog> {
+        let applied = self.current(id).0.applied;
+        self.log.recovered.groups.get(&id).filter(|log| {
+            (log.compacted.index..=log.last).contains(&applied.index)
+                && term_at(log, applied.index) == applied.term
+        })
     }
 
     /// Returns the `conf_ver` under which the last entry was proposed, if that is a command in the log.
@@ -286,18 +313,9 @@ impl Replay<'_> {
         id: RegionId,
         until: impl Fn(&GroupLog) -> Index,
     ) -> Result<Vec<RegionId>, ReplayError> {
-        let StartVerdict { recovered, reader, .. } = self.log;
-
-        // A checkpoint may have the data of an earlier replica, which the log doesn't continue.
-        let applied = self.current(id).0.applied;
-        let continues = |log: &&GroupLog| {
-            (log.compacted.index..=log.last).contains(&applied.index)
-                && term_at(log, applied.index) == applied.term
-        };
-        let log = recovered.groups.get(&id).filter(continues);
-
+        let (reader, log) = (&self.log.reader, self.continuation(id));
         let mut end = log.map_or(0, |log| until(log).min(log.last) + 1);
-        let mut next = applied.index + 1;
+        let mut next = self.current(id).0.applied.index + 1;
         while next < end {
             let entries = reader.entries(id, next..end, READ_BYTES).map_err(WalError::from)?;
             let invalid =

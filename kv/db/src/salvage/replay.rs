@@ -273,7 +273,7 @@ impl<'a> Replay<'a> {
             let entries = self.log.reader.entries(id, next..end, READ_BYTES)?;
             for entry in entries.iter() {
                 if let Ok(Content::Application(command)) = Content::decode(entry.entry, id)
-                    && KvMachine::may_split(&command.body)
+                    && KvMachine::may_split(command.body)
                 {
                     splits.push(entry.id.index);
                 }

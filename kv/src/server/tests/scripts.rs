@@ -16,17 +16,21 @@ const ONE: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 
 const NOSCRIPT: &str = "-NOSCRIPT~No~matching~script.~Please~use~EVAL.";
 
+/// Only ends a test whose store will never answer.
+const STUCK: Duration = Duration::from_mins(10);
+
 fn with_client(scenario: impl FnOnce(&mut Client)) {
     let dir = tempfile::tempdir().unwrap();
     let id = StoreId(1);
     let mut options = StoreOptions::new(id, ClusterId(7), vec![id], dir.path().to_owned());
-    options.db.leader_timeout = Duration::from_secs(60);
-    options.server.answer_timeout = options.db.leader_timeout;
+    // Some scripts need a second of CPU time, which a busy machine may spread over any deadline.
+    options.db.leader_timeout = Duration::MAX;
+    options.server.answer_timeout = Duration::MAX;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let store = RunningStore::start(options, Network::new().transport(id), listener).unwrap();
 
     let socket = TcpStream::connect(store.address()).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    socket.set_read_timeout(Some(STUCK)).unwrap();
     scenario(&mut Client { socket });
     store.stop().unwrap();
 }

@@ -409,6 +409,11 @@ impl<M: Machine> Applier<M> {
         }
     }
 
+    /// Only advances the clock. The next [`Applier::tick`] refuses the reads that are late.
+    pub(crate) fn skip_tick(&mut self) {
+        self.now += 1;
+    }
+
     /// Advances the clock by one tick. Reads may time out, and the state machine may use this to
     /// write a checkpoint.
     ///

@@ -281,6 +281,9 @@ impl Machine for Toy {
     }
 
     fn maintain(&mut self, log_bytes: u64) {
+        if self.commands(RegionId::FIRST).first().is_some_and(|it| it == "slow upkeep") {
+            std::thread::sleep(Duration::from_millis(40));
+        }
         if log_bytes >= self.checkpoint_bytes {
             *self.checkpoint.lock() = self.regions.clone();
         }

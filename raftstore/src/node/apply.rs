@@ -19,6 +19,10 @@ use crate::wal::Preparer;
 /// The machine hears about this many tasks at a time.
 const PREFETCH_TASKS: usize = 24;
 
+/// The machine makes up for missed ticks for this long. If its upkeep takes longer than a tick, they
+/// would otherwise pile up without end, and starve the tasks.
+const CATCH_UP_MICROS: u64 = 50_000;
+
 /// Input for the apply thread.
 pub(super) enum ApplierInput<M: Machine> {
     Tasks(Vec<Task<M>>, Vec<Sample>),
@@ -56,12 +60,14 @@ pub(super) fn apply<M: Machine>(
         let mut applier = applier.lock().map_err(|_| NodeError::Panicked("apply"))?;
         queue.take_more(&mut queued);
         let (mut tasks, mut samples, mut reports) = (Vec::new(), Vec::new(), Vec::new());
+        let (began, mut is_behind) = (now(), false);
         for input in queued.drain(..) {
             match input {
                 ApplierInput::Tasks(more, timed) => {
                     tasks.extend(more);
                     samples.extend(timed);
                 }
+                ApplierInput::Tick if is_behind => applier.skip_tick(),
                 ApplierInput::Tick => {
                     node.machine_ticks.store(0, Ordering::Relaxed);
                     let log = &node.counts.log;
@@ -80,6 +86,7 @@ pub(super) fn apply<M: Machine>(
                     *log.room.lock() = preparer.room(|| applier.machine().checkpoint_bytes());
                     let free_bytes = if has_space { node.disk.free_bytes() } else { 0 };
                     log.free_bytes.store(free_bytes, Ordering::Relaxed);
+                    is_behind = now() - began > CATCH_UP_MICROS;
                 }
             }
         }

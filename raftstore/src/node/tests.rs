@@ -222,6 +222,20 @@ fn a_slow_command_shows_in_the_stage_apply() {
     cluster.finish();
 }
 
+/// If each tick got its turn, each command would wait four times as long as the one before.
+#[test]
+fn a_machine_whose_upkeep_takes_four_ticks_still_applies_commands() {
+    let cluster = Cluster::pinned(|_| {});
+    let leader = cluster.must_apply(&STORES, "slow upkeep");
+    for _ in 0..20 {
+        // The next command comes after a tick.
+        std::thread::sleep(Duration::from_millis(10));
+        let outcome = cluster.answers.wait(cluster.propose(leader, "next"));
+        assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
+    }
+    cluster.finish();
+}
+
 #[test]
 fn a_restart_keeps_everything_acknowledged() {
     let mut cluster = Cluster::pinned(|config| config.store.compact_entries = 100);

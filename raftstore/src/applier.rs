@@ -593,7 +593,10 @@ mod tests {
             assert_eq!(answers.len(), answered);
         }
         assert_eq!(answers.of(2), Some(Outcome::Read(0)));
-        (0..3).for_each(|_| applier.tick(0, &mut reports));
+        applier.tick(0, &mut reports);
+        applier.skip_tick();
+        assert_eq!(answers.of(3), None);
+        applier.tick(0, &mut reports);
         assert_eq!(answers.of(3), Some(Outcome::Refused(Refusal::Lagging)));
         assert_eq!((applier.held(), applier.applied(R1)), (0, Some(2)));
         read(&mut applier, &answers, 4, RegionId(9), 1);

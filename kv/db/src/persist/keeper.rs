@@ -17,7 +17,7 @@
 //!
 //! **Quotas.** At a quota, the older checkpoint is deleted, provided that this process has written
 //! the newer one, or that the log no longer reaches back to it. A failed checkpoint is retried
-//! within 256 ticks, or 13 s by default.
+//! within 256 ticks, or 13 s by default, unless the store is too busy for its upkeep.
 
 use std::collections::BTreeMap;
 use std::io;

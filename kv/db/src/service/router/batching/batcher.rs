@@ -32,6 +32,7 @@ const KEYS_MAX: usize = 4096;
 const BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct BatchId(u64);
 
 pub(super) struct Member<T> {

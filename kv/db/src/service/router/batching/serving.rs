@@ -171,3 +171,21 @@ fn join(mut requests: Vec<Request>) -> Request {
     }
     Request::new(ops)
 }
+
+#[cfg(test)]
+mod tests {
+    use raftstore::Unknown;
+
+    use super::*;
+
+    /// Any other lot would make a request run again, although it may have taken effect.
+    #[test]
+    fn each_request_is_told_that_the_outcome_of_its_batch_is_unknown() {
+        let unknown = Err(Error::Unknown(Unknown::Deadline));
+        let is_told = |lot: &Lot| matches!(lot, Lot::Answered(it) if *it == unknown);
+        for sizes in [&[2][..], &[2, 1, 3]] {
+            let lots = share_out(BatchId::default(), Ok(unknown.clone()), sizes);
+            assert_eq!(lots.iter().map(is_told).collect::<Vec<_>>(), vec![true; sizes.len()]);
+        }
+    }
+}

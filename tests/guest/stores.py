@@ -1,6 +1,7 @@
 """Stores in the guest, and a client that notes what they have promised, and when."""
 
 import itertools
+import math
 import random
 import re
 import socket
@@ -77,6 +78,9 @@ class Stores:
         self.environment = ""
         self.running: list[int] = []
         self.numbers: Iterator[int] = itertools.count()
+        # When each write was sent, and when it was acknowledged.
+        self.sent: dict[int, float] = {}
+        self.acknowledged: dict[int, float] = {}
         # What a client was told, each with the first moment at which a cut must not undo it.
         self.promises: dict[str, int] = {}
 
@@ -145,8 +149,15 @@ class Stores:
     def write_one(self, connection: Connection) -> None:
         """Adds a key of its own, and overwrites a value in the same transaction."""
         number = next(self.numbers)
+        self.sent[number] = time.monotonic()
         connection.call("MSET", number, "", f"value{number % SLOTS}", value(number))
+        self.acknowledged[number] = time.monotonic()
         self.promise(f"write {number}")
+
+    def latest(self, numbers: list[int]) -> list[int]:
+        """Returns those of these writes that may have come last, since clients run at once."""
+        last = max((self.sent[number] for number in numbers), default=0)
+        return [number for number in numbers if self.acknowledged.get(number, math.inf) >= last]
 
     def write(self, count: int) -> None:
         """Lets three clients try this many writes in all. A write that fails promises nothing."""
@@ -185,8 +196,8 @@ class Stores:
             written = {number for number in numbers if keys[number] is not None}
             for slot, found in enumerate(values):
                 writers = [number for number in written if number % SLOTS == slot]
-                if not (is_written_by(found, writers) if found else not writers):
-                    raise Failure(f"value{slot} is not what any of its writes has set")
+                if not (is_written_by(found, self.latest(writers)) if found else not writers):
+                    raise Failure(f"value{slot} is not what its last write has set")
 
             facts.update(f"write {number}" for number in written)
             facts.update(f"split {key}" for key in re.findall(r'start="(\w+)"', regions))

@@ -230,7 +230,7 @@ def upgrade(machine: Machine) -> None:
     check = machine.check
     start_old(machine)
     hardening = machine.guest.run(f"systemctl show raftkv -p {HARDENING}")
-    check("the upgrade", f"{install_over('new')}; ask get k", "\nkept$")
+    check("the upgrade", f"{install_over('new')} && ask get k", "\nkept$")
     check(
         "the new program runs as a system user",
         """process=/proc/$(show MainPID); readlink $process/exe
@@ -242,8 +242,9 @@ def upgrade(machine: Machine) -> None:
     # The data has the new cluster version by now, which the last release may refuse to serve.
     check(
         "the last release's package, and the new one again",
-        f"""journal >/dev/null; {install_over("old")}; await 'journal | grep "^raftkv[: ]"'
-        {install_over("new")}; systemctl restart raftkv; ask get k""",
+        f"""journal >/dev/null; {install_over("old")} && \
+        await 'journal >>/run/old; grep "^raftkv[: ]" /run/old' && \
+        {install_over("new")} && systemctl restart raftkv && ask get k""",
         "\nkept$",
     )
     check(
@@ -268,7 +269,12 @@ def upgrade_on_volume(machine: Machine) -> None:
     machine.guest.run(f"mv /opt/data/* {path} && systemctl start raftkv")
     machine.guest.run("await 'ask set k moved | grep OK'")
 
-    machine.check("the upgrade", f"{install_over('new')}; ask get k", "\nmoved$")
+    machine.check("the upgrade", f"{install_over('new')} && ask get k", "\nmoved$")
+    machine.check(
+        "the start mounts the volume",
+        "systemctl stop raftkv && umount /dev/vdb && systemctl start raftkv && ask get k",
+        "^moved$",
+    )
     machine.reboot()
     machine.check("a reboot", f"ask get k; findmnt -no SOURCE -T {DATA}/", "^moved\n/dev/vdb$")
 

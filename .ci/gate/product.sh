@@ -84,7 +84,7 @@ releases() {
     fi
     build_release
     build_examples
-    for release in 5934fe6 182da50 aae9b13 97356ae 1da3a04 42b66ea e217fef 3042fba 7845498 5b0f033 5034f54 e1c60e6; do
+    for release in 5934fe6 182da50 aae9b13 97356ae 1da3a04 42b66ea e217fef 3042fba 7845498 5b0f033 5034f54 e1c60e6 caec97f; do
         RAFTKV_ALLOW_MEMORY_FS=1 RAFTKV=$target/release/raftkv RAFTKV_STORE_EXAMPLE=$target/debug/examples/store ../shared/releases/check.py $release
     done
 }

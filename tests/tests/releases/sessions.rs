@@ -1,12 +1,15 @@
-//! Three stores at cluster version 12 or 13, as the programs of releases e217fef, 3042fba, 7845498,
-//! 5b0f033, 5034f54 and e1c60e6 each left them after `kill -9`.
+//! Three stores at cluster versions 12 to 14, as the programs of releases e217fef, 3042fba, 7845498,
+//! 5b0f033, 5034f54, e1c60e6 and caec97f each left them after `kill -9`.
 //!
 //! ```text
 //! CTL SPLIT m, MSET a 1 z 2, SESSION, ONCE id 1 INCR z
+//! since caec97f: SET large (66,000 times x), SETRANGE large 1 patched, CTL SET REPLICAS 3
 //! ```
 //!
 //! The directories are trimmed like those of [`crate::regions`].
 
+use harness::processes::{LONG, wait_for};
+use raftstore::RegionId;
 use raftstore::disk::{DirDisk, WriteRoute};
 use raftstore::identity::ClusterId;
 use tempfile::TempDir;
@@ -15,7 +18,7 @@ use crate::copy;
 use crate::stores::{STORES, ask, start_cluster, unpack};
 
 #[test]
-fn a_cluster_of_version_12_or_13_keeps_its_data_and_its_session() {
+fn a_cluster_of_version_12_or_later_keeps_its_data_and_its_session() {
     for (release, cluster, session) in [
         ("e217fef", 16_668_602_738_811_220_814, 7),
         ("3042fba", 0, 7),
@@ -23,6 +26,7 @@ fn a_cluster_of_version_12_or_13_keeps_its_data_and_its_session() {
         ("5b0f033", 0, 9),
         ("5034f54", 0, 7),
         ("e1c60e6", 0, 7),
+        ("caec97f", 0, 7),
     ] {
         let dir = unpack(release);
         let running = start_cluster(dir.path(), ClusterId(cluster), &STORES);
@@ -32,6 +36,19 @@ fn a_cluster_of_version_12_or_13_keeps_its_data_and_its_session() {
         }
         running.iter().for_each(|store| store.stop().unwrap());
     }
+}
+
+/// The log has only the changed part of the value.
+#[test]
+fn a_cluster_of_version_14_keeps_a_patch_and_its_choice_of_voters() {
+    let dir = unpack("caec97f");
+    let running = start_cluster(dir.path(), ClusterId(0), &STORES);
+    for store in &running {
+        assert_eq!(ask(store, "GET large"), format!("xpatched{}", "x".repeat(65_992)));
+        let is_chosen = || store.node().status(RegionId::FIRST).filter(|it| it.region.is_chosen);
+        wait_for("the choice", LONG, is_chosen).unwrap();
+    }
+    running.iter().for_each(|store| store.stop().unwrap());
 }
 
 /// The founder was killed before the others had started, so its log still ends in `.log`.

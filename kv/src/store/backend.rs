@@ -30,7 +30,7 @@ impl Backend for StoreBackend {
     }
 
     fn runs_mixed_programs(&self) -> bool {
-        self.node.service().runs_mixed_programs()
+        true
     }
 
     fn has_outage(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Data of an old cluster version needs only a majority to reach the previous release's, and all stores for the current one.
+//! Data of an old cluster version needs only a majority to reach the previous release's.
 
 use harness::processes::{LONG, wait_for};
 use kv::store::RunningStore;
@@ -16,6 +16,7 @@ type Fixture = (&'static str, ClusterId, [&'static str; 2]);
 const VERSION_3: Fixture = ("182da50", CLUSTER, ["tail", "kept"]);
 const VERSION_8: Fixture = ("97356ae", ClusterId(0), ["d:renamed", "abxyz"]);
 const VERSION_12: Fixture = ("e217fef", ClusterId(16_668_602_738_811_220_814), ["z", "3"]);
+const VERSION_13: Fixture = ("e1c60e6", ClusterId(0), ["z", "3"]);
 
 /// Checks that a store has the old key and these new ones, and this version in all regions.
 fn serves(store: &RunningStore, [key, value]: [&str; 2], new: &str, version: u32) {
@@ -31,7 +32,7 @@ fn write(store: &RunningStore, value: &str) {
 
 #[test]
 fn two_of_three_stores_serve_and_the_third_catches_up() {
-    for (release, cluster, pair) in [VERSION_3, VERSION_8, VERSION_12] {
+    for (release, cluster, pair) in [VERSION_3, VERSION_8, VERSION_12, VERSION_13] {
         let (dir, network) = (unpack(release), Network::new());
         let start = |id| start_on(&network, options(dir.path(), cluster, &STORES, StoreId(id)));
 
@@ -64,7 +65,7 @@ fn repair((release, cluster, pair): Fixture) {
 #[test]
 fn the_last_store_is_repaired() {
     std::thread::scope(|scope| {
-        for fixture in [VERSION_3, VERSION_8, VERSION_12] {
+        for fixture in [VERSION_3, VERSION_8, VERSION_12, VERSION_13] {
             scope.spawn(move || repair(fixture));
         }
     });
@@ -72,12 +73,12 @@ fn the_last_store_is_repaired() {
 
 #[test]
 fn both_sides_of_a_mixed_cluster_name_the_store_to_upgrade() {
-    let (release, cluster, _) = VERSION_12;
+    let (release, cluster, _) = VERSION_13;
     let [new, old] = [1, 2].map(|id| {
         let disk = simulated(&format!("{release}/store{id}"));
         Claim::new(disk.mount(), StoreId(id), cluster, &STORES).unwrap()
     });
-    old.set_settings(Settings { newest: 12, ..Settings::default() });
+    old.set_settings(Settings { newest: 13, ..Settings::default() });
 
     let says = new.meet(&old.hello(StoreId(1))).unwrap_err().to_string();
     assert!(says.starts_with("store 2 only") && says.ends_with("Upgrade that store"), "{says}");
@@ -87,7 +88,7 @@ fn both_sides_of_a_mixed_cluster_name_the_store_to_upgrade() {
 
 #[test]
 fn a_store_that_is_too_old_gets_no_entry_until_it_is_upgraded() {
-    let (release, cluster, pair) = VERSION_12;
+    let (release, cluster, pair) = VERSION_13;
     let (dir, network) = (unpack(release), Network::new());
     let start = |id, version| {
         let mut options = options(dir.path(), cluster, &STORES, StoreId(id));
@@ -95,7 +96,7 @@ fn a_store_that_is_too_old_gets_no_entry_until_it_is_upgraded() {
         start_on(&network, options)
     };
 
-    let (old, new) = (start(3, 12), [1, 2].map(|id| start(id, VERSION)));
+    let (old, new) = (start(3, 13), [1, 2].map(|id| start(id, VERSION)));
     write(&new[0], "1");
     serves(&new[1], pair, "1", OLDEST_VERSION);
     assert!(

@@ -69,10 +69,6 @@ pub const OPS_MAX: usize = 128 << 10;
 /// fits, and so does [`Op::Get`].
 pub const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// The first cluster version in which a [`Program`](crate::Program) may watch a key without its value,
-/// or have plain commands outside of a transaction, and a request may have an [`Op::Patch`].
-pub(crate) const PIPELINE_VERSION: u32 = 14;
-
 /// Responses and replies share larger values with the state. Copying is cheaper for smaller ones.
 pub(crate) const SHARED_BYTES_MIN: usize = 16 << 10;
 

@@ -16,9 +16,6 @@
 //! | 4 each | the length of the frame, and the offset and the length of the piece |
 //! | … | the bytes |
 //! | 4 | CRC-32 of the piece |
-//!
-//! Release 0.11.0 only reads the first envelope of a message, and no pieces. So a store only gets more than
-//! that if its hello has [`READS_PIECES`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -34,8 +31,8 @@ pub(super) const SIGN_OF_LIFE_BYTES: usize = FRAME_HEADER_BYTES + 13;
 /// What a piece adds to its bytes.
 pub(super) const PIECE_EXTRA_BYTES: usize = 28;
 
-/// The `floor` of a hello whose sender reads pieces, and messages with several envelopes.
-pub(super) const READS_PIECES: u64 = 1;
+/// The `floor` of a hello. A store of 0.12.0 sends no pieces to one whose hello has a lower one.
+pub(super) const HELLO_FLOOR: u64 = 1;
 
 const WHAT: &str = "an envelope";
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::envelope::{Content, Envelope, READS_PIECES, decode_frame, encoded};
+use super::envelope::{Content, Envelope, decode_frame, encoded};
 use super::outbox::Kind;
 use super::outlet::Trouble;
 use super::sender::{Sender, Session};
@@ -58,7 +58,6 @@ pub(super) struct Greeting {
     start: u64,
     /// It answers a greeting of this start.
     is_answer: bool,
-    reads_pieces: bool,
 }
 
 #[derive(Debug, Default)]
@@ -174,10 +173,7 @@ impl Links {
     }
 
     /// Judges a hello, and adds the answer to a greeting. This may wait for the disk.
-    pub(super) fn meet(
-        &self,
-        Greeting { hello, start, is_answer, reads_pieces }: &Greeting,
-    ) -> Actions {
+    pub(super) fn meet(&self, Greeting { hello, start, is_answer }: &Greeting) -> Actions {
         let (from, mut actions) = (hello.from, Actions::default());
         let met = self.claim.meet(hello);
         if met == Err(Objection::Late(from)) {
@@ -203,9 +199,8 @@ impl Links {
             Err(_) => {}
             Ok(()) if self.claim.is_founded() && hello.standing.phase == Phase::Founded => {
                 if link.session.as_ref().is_none_or(|session| session.start != *start) {
-                    let (start, reads_pieces) = (*start, *reads_pieces);
                     let ended =
-                        link.session.replace(Session { start, reads_pieces, ..Session::default() });
+                        link.session.replace(Session { start: *start, ..Session::default() });
                     actions.lost.extend(ended.map(|_| from));
                 }
                 link.heard_at = Some(now);
@@ -325,10 +320,9 @@ impl Links {
         };
         let frame = decode_frame(&frame).ok()?;
         if let Frame::Hello(hello) = frame {
-            let (is_answer, reads_pieces) =
-                (envelope.to_start == self.start, envelope.floor >= READS_PIECES);
+            let is_answer = envelope.to_start == self.start;
             let is_for_us = hello.to == me && (is_answer || envelope.to_start == 0);
-            let greeting = Greeting { hello: Box::new(hello), start, is_answer, reads_pieces };
+            let greeting = Greeting { hello: Box::new(hello), start, is_answer };
             return is_for_us.then_some(Arrival::Greeting(greeting));
         }
 

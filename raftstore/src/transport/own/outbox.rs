@@ -128,7 +128,6 @@ pub(super) struct Load {
 pub(super) struct Ticket {
     origin: Origin,
     pub(super) is_raft: bool,
-    pub(super) is_stale: bool,
 }
 
 enum Origin {
@@ -317,12 +316,12 @@ impl Outbox {
         let held = &self.frames[&part.frame];
         let number = match part.range.len() == held.frame.len() {
             true if held.kind.is_raft() => {
-                return Some(held.load(0, &part, Origin::Unnumbered(part.clone()), now));
+                return Some(held.load(0, &part, Origin::Unnumbered(part.clone())));
             }
             true => part.frame,
             false => self.next_number(),
         };
-        let load = self.frames[&part.frame].load(number, &part, Origin::New(number), now);
+        let load = self.frames[&part.frame].load(number, &part, Origin::New(number));
 
         if self.unconfirmed.is_empty() {
             self.waits_since = now;
@@ -340,7 +339,7 @@ impl Outbox {
         let parcel = self.unconfirmed.get_mut(&number)?;
         (parcel.last_turn, parcel.last_sent_at) = (self.turn, now);
         let held = self.frames.get(&parcel.part.frame)?;
-        Some(held.load(number, &parcel.part, Origin::Missed(number), now))
+        Some(held.load(number, &parcel.part, Origin::Missed(number)))
     }
 
     fn take_probe(&mut self, room: Room) -> Option<Load> {
@@ -348,7 +347,7 @@ impl Outbox {
         self.is_probe_due = false;
         self.turn += 1;
         self.probe = (self.turn, self.next_number());
-        let ticket = Ticket { origin: Origin::Probe, is_raft: false, is_stale: false };
+        let ticket = Ticket { origin: Origin::Probe, is_raft: false };
         Some(Load { number: self.probe.1, transfer: 0, content, ticket })
     }
 
@@ -395,9 +394,9 @@ impl Held {
         }
     }
 
-    fn load(&self, number: u64, part: &Part, origin: Origin, now: u64) -> Load {
+    fn load(&self, number: u64, part: &Part, origin: Origin) -> Load {
         let transfer = if let Kind::Transfer(id) = self.kind { id } else { 0 };
-        let ticket = Ticket { origin, is_raft: self.kind.is_raft(), is_stale: self.is_stale(now) };
+        let ticket = Ticket { origin, is_raft: self.kind.is_raft() };
         Load { number, transfer, content: self.content(part), ticket }
     }
 }

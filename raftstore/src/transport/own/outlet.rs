@@ -53,10 +53,6 @@ pub(super) struct Offer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
     Hello,
-    /// The receiver reads no pieces.
-    Fixed {
-        is_stale: bool,
-    },
     Flexible,
 }
 
@@ -72,7 +68,6 @@ pub(super) enum Fate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
     TooSmall { bytes: usize },
-    NoPieces { bytes: usize },
     Stalled { bytes: usize },
 }
 
@@ -121,26 +116,19 @@ impl Outlet {
         // Waiting for more room is better than filling the queue with envelopes.
         let known_to_fit = if self.is_stalled(now) { 0 } else { self.largest_taken };
         let least = (known_to_fit / 4).clamp(MESSAGE_BYTES_MIN, SHARED_BYTES_MAX);
-        match shape {
-            Shape::Flexible if self.is_backed_up && bytes > least => {
-                self.reduced = Some((bytes / 2).max(least));
-                Fate::Shrink
-            }
-            // It may never fit, and must not hold up the others.
-            Shape::Fixed { is_stale: true } if bytes > self.largest_taken => Fate::Lose,
-            _ => Fate::Wait,
+        if shape == Shape::Flexible && self.is_backed_up && bytes > least {
+            self.reduced = Some((bytes / 2).max(least));
+            return Fate::Shrink;
         }
+        Fate::Wait
     }
 
     fn on_too_large(&mut self, Offer { bytes, shape }: Offer) -> Fate {
-        self.trouble = Some(match shape {
-            Shape::Flexible if bytes > MESSAGE_BYTES_MIN => {
-                self.limit = Some((bytes / 2).max(MESSAGE_BYTES_MIN));
-                return Fate::Shrink;
-            }
-            Shape::Fixed { .. } => Trouble::NoPieces { bytes },
-            Shape::Hello | Shape::Flexible => Trouble::TooSmall { bytes },
-        });
+        if shape == Shape::Flexible && bytes > MESSAGE_BYTES_MIN {
+            self.limit = Some((bytes / 2).max(MESSAGE_BYTES_MIN));
+            return Fate::Shrink;
+        }
+        self.trouble = Some(Trouble::TooSmall { bytes });
         Fate::Lose
     }
 
@@ -156,11 +144,6 @@ impl fmt::Display for Trouble {
                 f,
                 "the transport refuses {bytes} bytes as too large, and that message can't be cut. \
                  Raise its limit to at least 1,400 bytes"
-            ),
-            Trouble::NoPieces { bytes } => write!(
-                f,
-                "the transport refuses {bytes} bytes as too large, and that store's release reads no \
-                 pieces. Upgrade it, or raise the limit"
             ),
             Trouble::Stalled { bytes } => write!(
                 f,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::envelope::{
-    Content, ENVELOPE_BYTES, Envelope, READS_PIECES, RECEIPT_BYTES, SIGN_OF_LIFE_BYTES,
+    Content, ENVELOPE_BYTES, Envelope, HELLO_FLOOR, RECEIPT_BYTES, SIGN_OF_LIFE_BYTES,
 };
 use super::intake::Intake;
 use super::outbox::{Load, Outbox, Room, Ticket};
@@ -19,7 +19,6 @@ const FILL_BYTES_MIN: usize = 1 << 10;
 #[derive(Default)]
 pub(super) struct Session {
     pub(super) start: u64,
-    pub(super) reads_pieces: bool,
     pub(super) outbox: Outbox,
     pub(super) intake: Intake,
 }
@@ -62,15 +61,14 @@ impl Sender {
             Message { contents: Vec::new(), tickets: Vec::new(), bytes: 0, shape: Shape::Hello };
         if let Some((to_start, hello)) = self.hellos.pop_last() {
             message
-                .push(Envelope { to_start, floor: READS_PIECES, ..blank() }, Content::Frame(hello));
+                .push(Envelope { to_start, floor: HELLO_FLOOR, ..blank() }, Content::Frame(hello));
             return Some(message);
         }
 
-        let Session { start, reads_pieces, outbox, intake } = session?;
+        let Session { start, outbox, intake } = session?;
         let (to_start, floor) = (*start, outbox.floor());
         let alone = ENVELOPE_BYTES + outbox.next_frame_bytes();
-        let bytes_max = if *reads_pieces { self.outlet.message_bytes(alone) } else { usize::MAX };
-        let may_share = *reads_pieces && self.outlet.is_backed_up;
+        let bytes_max = self.outlet.message_bytes(alone);
 
         let receipts =
             intake.take_receipts((bytes_max - ENVELOPE_BYTES - SIGN_OF_LIFE_BYTES) / RECEIPT_BYTES);
@@ -78,7 +76,7 @@ impl Sender {
             message
                 .push(Envelope { to_start, floor, receipts, ..blank() }, Content::sign_of_life());
         }
-        while may_share || message.bytes == 0 {
+        while self.outlet.is_backed_up || message.bytes == 0 {
             let bytes = bytes_max.saturating_sub(message.bytes + ENVELOPE_BYTES);
             let room = Room { bytes, may_cut: message.bytes == 0 || bytes >= FILL_BYTES_MIN };
             let Some(Load { number, transfer, content, ticket }) = outbox.take(room, now) else {
@@ -88,8 +86,7 @@ impl Sender {
             message.tickets.push(ticket);
         }
 
-        let is_stale = message.tickets.iter().any(|ticket| ticket.is_stale);
-        message.shape = if *reads_pieces { Shape::Flexible } else { Shape::Fixed { is_stale } };
+        message.shape = Shape::Flexible;
         (message.bytes > 0).then_some(message)
     }
 

@@ -340,8 +340,7 @@ impl Scripts {
 
     /// Replaces the large values in a commit with tokens, if that is possible.
     async fn shrink(&self, commit: Request) -> Request {
-        let watch = large::watch(&commit, || self.seeds.lock().i64(..));
-        let Some(watch) = watch.filter(|_| self.context.has_pipeline_version()) else {
+        let Some(watch) = large::watch(&commit, || self.seeds.lock().i64(..)) else {
             return commit;
         };
         match self.execute(watch).await {
@@ -420,7 +419,7 @@ impl Scripts {
             let Task { program, keys, .. } = &job.task;
             let home = || program.keys().first().map(|first| self.context.region_of_key(first));
             let has_lost = job.conflicts > 0 && keys.contains(key) && now < job.deadline;
-            has_lost && job.region != to && home() == Some(job.region) && self.may_send(program)
+            has_lost && job.region != to && home() == Some(job.region)
         };
 
         let before = batch.jobs.len();

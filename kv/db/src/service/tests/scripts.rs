@@ -3,7 +3,6 @@
 use std::cell::Cell;
 
 use super::*;
-use crate::command::PIPELINE_VERSION;
 use crate::redis::script::workspace::Workspace;
 use crate::redis::script::{Pace, Script, Work};
 
@@ -201,46 +200,4 @@ fn a_plain_write_beside_a_script_waits_at_the_fence_of_another() {
 
     fence(&[]);
     assert_eq!(scene.commit().ops.last(), Some(&Op::add("hot", 1)));
-}
-
-fn at_version(version: u32, leader: StoreId) -> Scene {
-    let scene = Scene::new(Some(leader));
-    scene.host.0.lock().first = Some(Region { version, ..region(RegionId::FIRST) });
-    scene
-}
-
-#[test]
-fn a_store_of_the_last_release_gets_no_program_that_it_would_misread() {
-    let mut ops = vec![Op::get("k")];
-    let args = vec!["INCRBYFLOAT".into(), "k".into(), "1".into()];
-    let scripts = vec![(Script::add_slot(&mut ops), Script::command(vec!["k".into()], args))];
-    let guards = Op::unchanged(&"k".into(), 7, /* has_existed */ true);
-    let guarded = Program::new(guards.chain([Op::get("k")]).collect(), Vec::new(), true);
-
-    for program in [Program::new(ops, scripts, false), guarded] {
-        for version in [PIPELINE_VERSION - 1, PIPELINE_VERSION] {
-            let scene = at_version(version, TWO);
-            scene.service.run_program(program.clone(), KvCallback::new(drop));
-            let is_sent = !scene.is_quiet();
-            assert_eq!(
-                [is_sent, scene.service.runs_mixed_programs()],
-                [version == PIPELINE_VERSION; 2]
-            );
-
-            scene.service.stop();
-            let queries = std::mem::take(&mut scene.host.0.lock().queries);
-            queries.into_iter().for_each(|query| query.fail(Refusal::ShuttingDown.into()));
-        }
-    }
-}
-
-#[test]
-fn no_patch_enters_the_log_before_all_stores_know_it() {
-    let patch = Op::Patch { key: "k".into(), offset: 0, bytes: "v".into() };
-    let old = at_version(PIPELINE_VERSION - 1, ME);
-    assert!(matches!(old.submit(patch.clone()).try_recv(), Ok(Err(Error::Rejected(_)))));
-
-    let new = at_version(PIPELINE_VERSION, ME);
-    new.submit(patch.clone());
-    assert_eq!(new.commit(), stamped(patch));
 }

@@ -10,14 +10,12 @@ use bytes::Bytes;
 use fastrand::Rng;
 use raft::{Body, Entry, LogId, Run};
 
-use super::{STORES, World, flushed, raft_packet, ticked};
-use crate::codec::Reader;
+use super::{STORES, World, flushed, raft_packet};
 use crate::region::StoreId;
 use crate::transport::frame;
-use crate::transport::own::envelope::{Content, Envelope, decode_frame, encoded};
+use crate::transport::own::envelope::encoded;
 use crate::transport::own::links::Arrival;
 use crate::transport::own::outbox::Kind;
-use crate::transport::own::outlet::Trouble;
 use crate::transport::{Packet, SendError};
 use crate::wal::Lsn;
 
@@ -343,60 +341,4 @@ fn a_limit_that_no_hello_passes_is_reported() {
         assert!(text.contains("at least 1,400 bytes"), "{text}");
         assert_eq!(text.contains("too large"), why == SendError::TooLarge, "{text}");
     }
-}
-
-/// Decodes a message as release 0.11.0 does, and checks that it would overlook nothing.
-fn only_frame(message: Vec<u8>) -> (Envelope, Bytes) {
-    let message = Bytes::from(message);
-    let mut input = Reader::shared(&message);
-    let Ok((envelope, Content::Frame(frame))) = Envelope::decode(&mut input) else {
-        panic!("a piece")
-    };
-    assert!(input.rest().is_empty() && decode_frame(&frame).is_ok());
-    (envelope, frame)
-}
-
-#[test]
-fn a_store_that_reads_no_pieces_gets_one_whole_frame_in_each_message() {
-    let mut world = World::linked();
-    let [one, two, _] = STORES;
-    world.start(two, Lsn(0));
-    let (sender, receiver) = (&world.stores[&one].links, &world.stores[&two].links);
-    let mut arrived = 0;
-    let mut troubles = Vec::new();
-    for tick in 0..60 {
-        for (envelope, frame) in ticked(receiver).into_iter().map(only_frame) {
-            let mut old = Vec::new();
-            Envelope { floor: 0, ..envelope }.encode(&Content::Frame(frame), &mut old);
-            for arrival in sender.open(&old.into()) {
-                let Arrival::Greeting(greeting) = arrival else { panic!("{arrival:?}") };
-                sender.meet(&greeting);
-            }
-        }
-        if tick == 5 {
-            // The first is too large, and the second never finds room.
-            let sizes = [5000, 3000].into_iter().chain([10; 50]);
-            sizes.for_each(|bytes| sender.add(two, request(bytes)).unwrap());
-        }
-
-        troubles.extend(sender.tick().troubles);
-        let mut queue = Vec::new();
-        sender.flush_all(&mut |to, message| {
-            only_frame(message.clone());
-            match message.len() {
-                4000.. => return Err(SendError::TooLarge),
-                bytes if bytes > 2000 || queue.len() == 8 => return Err(SendError::Full),
-                _ => queue.extend((to == two).then_some(message)),
-            }
-            Ok(())
-        });
-        for arrival in queue.into_iter().flat_map(|it| receiver.open(&it.into())) {
-            match arrival {
-                Arrival::Greeting(greeting) => drop(receiver.meet(&greeting)),
-                _ => arrived += 1,
-            }
-        }
-    }
-    assert_eq!(arrived, 50);
-    assert!(matches!(troubles[0], (_, Trouble::NoPieces { bytes: 5000.. })), "{troubles:?}");
 }

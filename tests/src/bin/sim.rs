@@ -8,6 +8,8 @@
 //! It also prints how many cases each oracle of ordinary trouble has judged. From 500 seeds on, it
 //! fails if one had too few. With `--regions`, the same check of the random faults needs 500 even
 //! seeds.
+//!
+//! `sim --cost` injects no faults, and prints what requests cost instead (see `harness::cost`).
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,11 +25,15 @@ use std::{fs, io};
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 use harness::chaos::{self, Cuts, FailedSeed, Injected, REPAIR_SEEDS, SeedReport, shrink};
+use harness::cost::{self, CostOptions};
 use harness::linearizability::{self, lists};
 
 /// Simulate clusters with random faults, one per seed
 #[derive(Debug, Parser)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 struct SimArgs {
+    #[command(subcommand)]
+    instead: Option<Instead>,
     /// Number of seeds
     #[arg(long, default_value_t = 100)]
     seeds: u64,
@@ -76,6 +82,16 @@ struct SimArgs {
     shrink: Duration,
     #[command(flatten)]
     less: Less,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Instead {
+    /// Print what requests cost in simulated time, messages, syncs and bytes
+    ///
+    /// Without options, this prints the table that tests/costs.txt records. With any, it prints a
+    /// row for each of their combinations. It exits with code 1 if a request fails or a rule is broken.
+    #[command(long_flag = "cost")]
+    Cost(CostOptions),
 }
 
 impl SimArgs {
@@ -282,6 +298,9 @@ fn write_page(path: &Path, seed: u64, cuts: &Cuts, out: &mut impl io::Write) -> 
 
 fn main() -> ExitCode {
     let args = SimArgs::parse();
+    if let Some(Instead::Cost(options)) = &args.instead {
+        return print_costs(options);
+    }
     if args.less.stores.is_some() && args.first_seed() >= chaos::REGION_SEEDS {
         let why = "--stores is for a single region, so not for the seeds of --regions or --repairs";
         SimArgs::command().error(ErrorKind::ArgumentConflict, why).exit();
@@ -318,6 +337,14 @@ fn main() -> ExitCode {
     if is_fine && told.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+fn print_costs(options: &CostOptions) -> ExitCode {
+    use io::Write as _;
+
+    let costs = cost::measure(options)
+        .unwrap_or_else(|why| SimArgs::command().error(ErrorKind::ValueValidation, why).exit());
+    ExitCode::from(u8::from(writeln!(io::stdout(), "{costs}").is_err() || costs.has_failure()))
+}
+
 /// Returns the kind of failure of a run. It gets a process of its own, since it may panic.
 fn kind_with(seed: u64, cuts: &Cuts) -> Option<String> {
     let mut attempt = Command::new(std::env::current_exe().ok()?);
@@ -331,7 +358,7 @@ fn kind_with(seed: u64, cuts: &Cuts) -> Option<String> {
 }
 
 /// All kinds of faults, each of which must occur.
-const KINDS: [&str; 42] = [
+const KINDS: [&str; 44] = [
     "running store reported gone",
     "bit flipped at rest",
     "bit flipped while running",
@@ -364,6 +391,7 @@ const KINDS: [&str; 42] = [
     "power lost within an operation",
     "process killed",
     "restart",
+    "round full",
     "sector unreadable",
     "slow disk",
     "snapshot broken off",
@@ -372,6 +400,7 @@ const KINDS: [&str; 42] = [
     "start refused over damage",
     "state damaged in memory",
     "transfer",
+    "window full",
     "write gone astray",
     "write lost by the drive",
 ];
@@ -469,7 +498,7 @@ impl Total {
             "store stopped gracefully" => seeds / 50,
             "snapshot broken off" | "disk mended" | "start refused over damage" => seeds / 50,
             "bit flipped at rest" | "sector unreadable" => seeds / 50,
-            "bit flipped while running" => seeds / 50,
+            "bit flipped while running" | "round full" => seeds / 50,
             "write gone astray" | "write lost by the drive" => seeds / 50,
             _ => seeds / 5,
         }

@@ -691,7 +691,7 @@ fn options(seed: u64, stores: Option<u64>, rng: &mut fastrand::Rng) -> SimOption
     options.drift_percent = rng.u8(..20);
     options.heartbeat_ticks = rng.u32(1..3);
     options.election_ticks = rng.u32(5..12);
-    options.append_bytes_max = 1 << rng.u32(0..17);
+    options.shrink_appends(1 << rng.u32(0..17));
     options.inflight_max = rng.usize(1..17);
     options.compact_entries = [3, 20, 200][rng.usize(..3)];
     options.log_gc_count_limit = [5, 20, 300][rng.usize(..3)];
@@ -752,6 +752,7 @@ fn faults(rng: &mut fastrand::Rng) -> FaultPlan {
     faults[Heal] = if cuts > 0 { rng.u32(cuts..=2 * cuts + 2) } else { 0 };
     faults.slow_sync = ms(1)..ms(rng.u64(10..400));
     faults.rough = NetOptions {
+        bits_per_second: None,
         delay: 10..ms(rng.u64(1..30)),
         slow: ms(1)..ms(rng.u64(10..200)),
         slow_permille: rng.u16(..200),

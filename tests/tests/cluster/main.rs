@@ -4,6 +4,7 @@
 mod basic;
 mod batches;
 mod checks;
+mod costs;
 mod damage;
 mod effects;
 mod failover;

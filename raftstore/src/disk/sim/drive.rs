@@ -61,6 +61,8 @@ pub(super) struct Drive {
     pub(super) is_log_locked: bool,
     /// Whether log files bypass the page cache.
     pub(super) is_direct: bool,
+    /// Whether records of the log are padded as on a real disk.
+    pub(super) has_blocks: bool,
     pub(super) moments: Option<Vec<Moment>>,
 }
 
@@ -84,6 +86,7 @@ impl Drive {
             owner: None,
             is_log_locked: false,
             is_direct: false,
+            has_blocks: false,
             moments: None,
         }
     }

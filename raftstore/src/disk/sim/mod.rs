@@ -204,6 +204,11 @@ impl SimDisk {
         self.state.lock().is_direct = is_direct;
     }
 
+    /// Sets whether a log that is opened from now on pads its records to the blocks of a real disk.
+    pub fn set_blocks(&self, has_blocks: bool) {
+        self.state.lock().has_blocks = has_blocks;
+    }
+
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.state.lock().operations

@@ -138,6 +138,9 @@ impl Disk for Mounted {
     }
 
     fn block_bytes(&self) -> u64 {
+        if self.disk.state.lock().has_blocks {
+            return crate::disk::BLOCK_BYTES as u64;
+        }
         if self.is_direct() { SECTOR_BYTES as u64 } else { 1 }
     }
 

@@ -58,10 +58,10 @@ pub(super) fn adapt(plan: &mut ChaosPlan) {
     let rng = &mut fastrand::Rng::with_seed(plan.seed.rotate_left(20));
     let SimOptions { read_mode, compact_entries, append_bytes_max, .. } = plan.options;
     let stores = if plan.seed >= aimed::AIMED_SEEDS { 6 } else { rng.u64(3..=6) };
-    plan.options = SimOptions::new(stores, plan.seed);
+    plan.options = SimOptions::for_faults(stores, plan.seed);
     plan.options.read_mode = read_mode;
     plan.options.compact_entries = compact_entries;
-    plan.options.append_bytes_max = append_bytes_max;
+    plan.options.shrink_appends(append_bytes_max);
     plan.options.image_every = 1000;
     plan.faults.regions.replicas_min = 3;
     plan.chaos /= 3;

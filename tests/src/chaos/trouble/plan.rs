@@ -112,11 +112,11 @@ impl TroublePlan {
         let stores = [3, 4, 5, 5, 6, 6, 6, 7][rng.usize(..8)];
         let mut trouble = TroublePlan::draw(stores, rng);
 
-        plan.options = SimOptions::new(stores, plan.seed);
+        plan.options = SimOptions::for_faults(stores, plan.seed);
         trouble.draw_opening(&mut plan.options, &mut fastrand::Rng::with_seed(!plan.seed));
         // As in a real store, an append is a small part of the memory.
         if let Some(least) = trouble.stores.values().filter_map(|it| it.memory_max).min() {
-            plan.options.append_bytes_max = least / 64;
+            plan.options.shrink_appends(least / 64);
         }
         plan.options.image_every = 1000;
         plan.options.compact_entries = [20, 200][rng.usize(..2)];

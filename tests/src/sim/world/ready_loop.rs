@@ -104,6 +104,7 @@ impl<S: Subject> SimWorld<S> {
             }
             self.check(id, trigger)?;
             if self.process(id).is_some_and(|process| process.state.is_round_full()) {
+                self.rot.insert("round full", 1);
                 self.rounds(id)?;
             }
         }

@@ -280,13 +280,13 @@ impl<S: Subject> SimWorld<S> {
     fn send_packet(&mut self, id: StoreId, to: StoreId, packet: Packet) {
         let Some(claim) = self.process(id).map(|process| &process.claim) else { return };
         let from = Sender { id, start: claim.start(), durable: claim.durable() };
-        let event = match packet {
-            Packet::Request { id, body } => ServiceEvent::Request { from, id, body },
-            Packet::Reply { id, body } => ServiceEvent::Reply { from, id, body },
+        let (bytes, event) = match packet {
+            Packet::Request { id, body } => (body.len(), ServiceEvent::Request { from, id, body }),
+            Packet::Reply { id, body } => (body.len(), ServiceEvent::Reply { from, id, body }),
             Packet::Raft(_) => unreachable!("a service sends no messages of Raft"),
         };
 
-        let arrival = self.net.send_packet(self.now, id, to);
+        let arrival = self.net.send_packet(self.now, id, to, bytes);
         if let ServiceEvent::Request { id: number, body, .. }
         | ServiceEvent::Reply { id: number, body, .. } = &event
         {

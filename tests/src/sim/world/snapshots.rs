@@ -102,7 +102,8 @@ impl<S: Subject> SimWorld<S> {
         };
 
         let late = sending.late;
-        let arrival = self.net.send_part(self.now, (id, to), is_lost, sending.last);
+        let bytes = if let StreamPart::Piece(piece) = &part { piece.len() } else { 0 };
+        let arrival = self.net.send_part(self.now, (id, to), is_lost, sending.last, bytes);
         let Some(arrival) = arrival else {
             self.schedule_in(NOTICE, id, DueEvent::Stream(StreamEvent::GiveUp(stream)));
             self.schedule_in(later(NOTICE, late), to, DueEvent::Stream(StreamEvent::Lost(stream)));
@@ -111,9 +112,7 @@ impl<S: Subject> SimWorld<S> {
         sending.last = arrival;
         let arrival = arrival + late;
 
-        let mut bytes = 0;
         if let StreamPart::Piece(piece) = &mut part {
-            bytes = piece.len() as u64;
             let mut copy = piece.to_vec();
             self.net.corrupt(&mut copy);
             *piece = copy.into();
@@ -130,7 +129,7 @@ impl<S: Subject> SimWorld<S> {
             }
         }
 
-        let next = self.now + 1 + bytes * 1000 / self.options.snapshot_bytes_per_ms.max(1);
+        let next = self.now + 1 + bytes as u64 * 1000 / self.options.snapshot_bytes_per_ms.max(1);
         match is_end {
             true => {
                 self.schedule(

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use raft::{Body, RawNode};
 use raftstore::applier::{AppliedReport, Task};
 use raftstore::codec::Reader;
 use raftstore::codec::message::{PeerMessage, decode_message, encode_message};
@@ -111,7 +112,8 @@ impl<S: Subject> SimWorld<S> {
         let mut bytes = BytesMut::with_capacity(message.size_hint());
         encode_message(message, &mut bytes);
         let bytes = bytes.freeze();
-        let arrivals = self.net.send(self.now, id, to, message);
+        self.watch_window(id, message);
+        let arrivals = self.net.send(self.now, id, to, message, bytes.len());
         let recorded = self.record_message(id, to, message, arrivals.len());
         let sent = Happening::Sent { to, bytes: bytes.clone(), copies: arrivals.len() };
         self.trace.note(self.now, Some(id), sent);
@@ -122,6 +124,20 @@ impl<S: Subject> SimWorld<S> {
             self.schedule(arrival, to, DueEvent::Receive { from, bytes, recorded });
         }
         Ok(())
+    }
+
+    /// Notes whether the run has filled a window. The rules of flow control are untested until then.
+    fn watch_window(&mut self, id: StoreId, PeerMessage { region, message, .. }: &PeerMessage) {
+        const KIND: &str = "window full";
+        if !matches!(message.body, Body::AppendEntries { .. }) || self.rot.contains_key(KIND) {
+            return;
+        }
+
+        let status = self.process(id).and_then(|it| it.store.raw(*region)).map(RawNode::status);
+        let mut windows = status.iter().flat_map(|it| &it.progress).flat_map(|it| it.1.inflights());
+        if windows.any(|window| window.count() >= self.options.inflight_max) {
+            self.rot.insert(KIND, 1);
+        }
     }
 
     fn judge_message(&mut self, id: StoreId, message: &PeerMessage) -> Result<(), String> {

@@ -1,0 +1,231 @@
+//! Sends the load of one case to a simulated cluster, and counts what it costs.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+use crossbeam::channel::{Receiver, Sender, unbounded};
+use kv_db::{Answer, KvCallback, Op};
+use raftstore::{RegionId, StoreId};
+
+use super::cases::{Case, Length, Load, STALL_PERIOD};
+use crate::cluster::{Cluster, ClusterBackend, SimCluster, run_seed};
+use crate::sim::{NetOptions, SimOptions, Time};
+
+/// The keys of each region.
+const KEYS: u64 = 4;
+
+/// Returns the figures of a case's row. Fails if a request does, or if the cluster breaks a rule.
+pub(super) fn figures(case: &Case) -> Result<[f64; 7], String> {
+    let sim = SimCluster::new(options(case)).map_err(|why| why.to_string())?;
+    let mut setup = Setup(Cluster::over(Box::new(sim)));
+    setup.0.ignore_history();
+    run_seed(&mut setup, |Setup(cluster)| {
+        place_leaders(cluster, case);
+        Ok(())
+    })?;
+
+    let sim = setup.0.sim_mut().expect("it is simulated");
+    connect(sim, case);
+    let [warm_up, measured] = case.lengths();
+    let mut run = Run::new(sim, case);
+    run.serve(warm_up)?;
+
+    let (began, before) = (run.sim.now(), counts(run.sim));
+    let mut latencies = run.serve(measured)?;
+    let (seconds, after) = ((run.sim.now() - began) as f64 / 1e6, counts(run.sim));
+
+    latencies.sort_unstable();
+    let requests = latencies.len() as f64;
+    let millis = |share: f64| latencies[((requests - 1.0) * share).round() as usize] as f64 / 1e3;
+    let [messages, sent, syncs, log] =
+        std::array::from_fn(|at| (after[at] - before[at]) as f64 / requests);
+    Ok([requests / seconds, millis(0.5), millis(0.99), messages, sent, syncs, log])
+}
+
+struct Setup(Cluster);
+
+impl AsMut<Cluster> for Setup {
+    fn as_mut(&mut self) -> &mut Cluster {
+        &mut self.0
+    }
+}
+
+fn options(case: &Case) -> SimOptions {
+    let sync = case.sync.0;
+    SimOptions {
+        // With equal times, the stores would fall into a lockstep that real ones don't keep.
+        sync: sync - sync / 20..sync + sync / 20 + 1,
+        round: 1..1,
+        apply: 1..1,
+        net: NetOptions { delay: 0..0, slow_permille: 0, ..NetOptions::default() },
+        // These two checks would take most of the time.
+        image_every: u64::MAX,
+        state_every: u64::MAX,
+        trace_events: 0,
+        ..SimOptions::of_server(case.round_trips.len() as u64 + 1, case.seed)
+    }
+}
+
+/// Consecutive keys are in different regions, if there are several.
+fn key(case: &Case, number: u64) -> String {
+    format!("{:02}:{:08}", number % case.regions, number / case.regions % KEYS)
+}
+
+fn value(case: &Case) -> Bytes {
+    vec![b'v'; case.payload as usize].into()
+}
+
+/// Lets store 1 lead, or all stores in turn if there are several regions, and writes each key.
+fn place_leaders(cluster: &mut Cluster, case: &Case) {
+    cluster.wait_leader();
+    cluster.transfer_leader(StoreId(1));
+    if case.regions > 1 {
+        (1..case.regions).for_each(|region| _ = cluster.must_split(format!("{region:02}:")));
+        for (number, store) in (0..case.regions).zip(cluster.stores().into_iter().cycle()) {
+            let region = cluster.get_region(key(case, number).as_bytes()).id;
+            cluster.must_transfer_leader(region, store);
+        }
+    }
+
+    (0..KEYS * case.regions).for_each(|number| cluster.must_put(key(case, number), value(case)));
+    cluster.must_agree();
+}
+
+/// Gives the links their round trips and their bandwidth.
+fn connect(sim: &mut SimCluster, case: &Case) {
+    let times = [0].into_iter().chain(case.round_trips.iter().map(|it| it.0));
+    let stores: Vec<_> = sim.stores().into_iter().zip(times).collect();
+    let world = sim.world_mut();
+    for (from, one) in &stores {
+        for (to, other) in &stores {
+            world.slow_link(*from, *to, one.max(other) / 2);
+        }
+    }
+
+    let bits_per_second = case.megabits.and_then(|megabits| NonZeroU64::new(megabits * 1_000_000));
+    world.set_net(NetOptions { bits_per_second, ..world.options().net.clone() });
+}
+
+/// Returns the messages, the bytes sent, the syncs and the bytes of log so far.
+fn counts(sim: &SimCluster) -> [u64; 4] {
+    let (world, stores) = (sim.world(), sim.stores());
+    let net = world.net().counters();
+    let logs = || stores.iter().flat_map(|id| &world.host(*id).process).map(|it| it.wal.stats());
+    let (syncs, bytes) = (logs().map(|it| it.syncs).sum(), logs().map(|it| it.bytes).sum());
+    [net.sent + net.packets, net.bytes, syncs, bytes]
+}
+
+/// The clients of a case, and the stalls of its disks.
+struct Run<'a> {
+    sim: &'a mut SimCluster,
+    case: &'a Case,
+    value: Bytes,
+    sent: u64,
+    in_flight: u64,
+    /// When the next request starts, at a fixed rate.
+    next_start: Time,
+    /// For the starts alone, so that they are the same for all versions and seeds.
+    rng: fastrand::Rng,
+    next_stall: Time,
+    stalls: u64,
+    /// Each answer, with the time at which its request started.
+    answer_to: Sender<(Time, Answer)>,
+    answers: Receiver<(Time, Answer)>,
+}
+
+impl<'a> Run<'a> {
+    fn new(sim: &'a mut SimCluster, case: &'a Case) -> Run<'a> {
+        let (now, (answer_to, answers)) = (sim.now(), unbounded());
+        Run {
+            sim,
+            case,
+            value: value(case),
+            sent: 0,
+            in_flight: 0,
+            next_start: if matches!(case.load, Load::PerSecond(_)) { now } else { Time::MAX },
+            rng: fastrand::Rng::with_seed(0),
+            next_stall: if case.stall.is_some() { now + STALL_PERIOD / 2 } else { Time::MAX },
+            stalls: 0,
+            answer_to,
+            answers,
+        }
+    }
+
+    /// Keeps up the load, and returns the latencies of the requests that are answered meanwhile. It
+    /// ends with an answer, so the next call begins at the same point of a batch's cycle.
+    fn serve(&mut self, length: Length) -> Result<Vec<Time>, String> {
+        let end = self.sim.now() + length.micros;
+        let mut latencies = Vec::new();
+        loop {
+            self.start_requests();
+            self.stall_disk();
+            if self.answers.is_empty() {
+                self.sim.advance(self.next_start.min(self.next_stall));
+            }
+            self.sim.failure().map_or(Ok(()), Err)?;
+
+            let (now, before) = (self.sim.now(), latencies.len());
+            for (started, answer) in self.answers.try_iter() {
+                answer.map_err(|why| format!("a request has failed: {why}"))?;
+                self.in_flight -= 1;
+                latencies.push(now - started);
+            }
+            if latencies.len() > before && latencies.len() as u64 >= length.requests && now >= end {
+                return Ok(latencies);
+            }
+        }
+    }
+
+    fn start_requests(&mut self) {
+        match self.case.load {
+            Load::InFlight(clients) => (self.in_flight..clients).for_each(|_| self.start_request()),
+            Load::PerSecond(rate) => {
+                while self.next_start <= self.sim.now() {
+                    self.start_request();
+                    // Independent starts have gaps that are exponentially distributed.
+                    let gap = -(1.0 - self.rng.f64()).ln() * 1e6 / rate as f64;
+                    self.next_start += gap.round() as Time;
+                }
+            }
+        }
+    }
+
+    fn start_request(&mut self) {
+        let key = key(self.case, self.sent);
+        let op = if self.case.is_read { Op::get(key) } else { Op::put(key, self.value.clone()) };
+        (self.sent, self.in_flight) = (self.sent + 1, self.in_flight + 1);
+
+        let (now, answer_to) = (self.sim.now(), self.answer_to.clone());
+        let callback = KvCallback::new(move |answer| _ = answer_to.send((now, answer)));
+        let store = StoreId(if self.case.is_at_follower { 2 } else { 1 });
+        self.sim.route(store, RegionId::FIRST, op.into(), callback);
+    }
+
+    fn stall_disk(&mut self) {
+        let now = self.sim.now();
+        let Some(stall) = self.case.stall.filter(|_| self.next_stall <= now) else { return };
+        let stores = self.case.round_trips.len() as u64 + 1;
+        self.sim.world_mut().hang_disk(StoreId(1 + self.stalls % stores), now + stall.0);
+        self.stalls += 1;
+        self.next_stall += STALL_PERIOD / stores;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftstore::store::StoreConfig;
+
+    use super::*;
+    use crate::cost::CostOptions;
+
+    /// Otherwise, an edit of such a setting would measure as no change.
+    #[test]
+    fn the_simulator_replaces_no_setting_of_a_store() {
+        let case = &CostOptions::default().cases().unwrap()[0];
+        let sim = SimCluster::new(options(case)).unwrap();
+        let used = sim.world().host(StoreId(1)).process.as_ref().unwrap().store.config();
+        let StoreConfig { incarnation, seed, .. } = *used;
+        let own = StoreConfig { incarnation, seed, ..StoreConfig::new(StoreId(1)) };
+        assert_eq!(format!("{used:?}"), format!("{own:?}"));
+    }
+}

@@ -12,14 +12,14 @@ mod headline;
 mod kv;
 #[cfg(feature = "store")]
 mod replica;
-#[cfg(feature = "store")]
+#[cfg(feature = "log")]
 mod store;
 #[cfg(feature = "store")]
 mod wal;
 
-#[cfg(feature = "store")]
 fn main() {
     benches::sides::begin_side();
+    #[cfg(feature = "store")]
     if std::env::args().any(|argument| argument == headline::FILTER) {
         if let Err(why) = headline::run() {
             eprintln!("error: {why}");
@@ -29,17 +29,14 @@ fn main() {
     }
 
     core::core();
-    codec::codecs();
-    wal::wal();
+    #[cfg(feature = "log")]
     store::store();
-    replica::replica();
-    kv::kvs();
-    criterion::Criterion::default().configure_from_args().final_summary();
-}
-
-#[cfg(not(feature = "store"))]
-fn main() {
-    benches::sides::begin_side();
-    core::core();
+    #[cfg(feature = "store")]
+    {
+        codec::codecs();
+        wal::wal();
+        replica::replica();
+        kv::kvs();
+    }
     criterion::Criterion::default().configure_from_args().final_summary();
 }

@@ -26,18 +26,22 @@ use benches::cells::noise;
 use benches::cost::Cost;
 use benches::delay::{Followers, RoundTrip};
 use benches::disks::Disks;
-use benches::scratch::Scratch;
+use benches::self_timed;
 use benches::store::commit::{Rung, WarmStores};
-use benches::store::regions::load::{Load, Shape};
-use benches::store::replicas;
 use benches::store::routes::routes_on;
-use benches::{self_timed, timed};
+#[cfg(feature = "store")]
+use benches::{
+    scratch::Scratch,
+    store::regions::load::{Load, Shape},
+    store::replicas,
+    timed,
+};
 use criterion::{
     AxisScale, BenchmarkId, Criterion, PlotConfiguration, SamplingMode, Throughput,
     criterion_group, criterion_main,
 };
-use kv_db::node::KvNode;
-use kv_db::node::cluster::Cluster;
+#[cfg(feature = "store")]
+use kv_db::node::{KvNode, cluster::Cluster};
 use raftstore::disk::WriteRoute;
 
 const PAYLOAD: usize = 256;
@@ -106,6 +110,7 @@ pub(crate) fn commit_over(
     let disks = disks(dir).into_iter().map(|(disks, routes)| (clusters(&disks), disks, routes));
     let disks: Vec<_> = disks.collect();
     let mut costs = commit_on(c, "log/commit", Rung::Log, dir, &disks, share);
+    #[cfg(feature = "store")]
     costs.extend(commit_on(c, "kv/commit", Rung::KeyValue, dir, &disks, share));
     costs.extend(commit_on(c, "store/commit", Rung::LogOneByOne, dir, &disks, share));
     costs
@@ -132,6 +137,7 @@ fn commit_on(
     }
     for (disks, routes, followers) in settings {
         let is_plain = *followers == RoundTrip::ZERO.into();
+        #[cfg(feature = "store")]
         if rung == Rung::KeyValue && !is_plain {
             continue;
         }
@@ -182,6 +188,7 @@ fn suffix(followers: &Followers) -> String {
     }
 }
 
+#[cfg(feature = "store")]
 fn follower(c: &mut Criterion) {
     let mut group = c.benchmark_group("store/follower");
     group.sampling_mode(SamplingMode::Flat).throughput(Throughput::Elements(1));
@@ -209,6 +216,7 @@ fn follower(c: &mut Criterion) {
     group.finish();
 }
 
+#[cfg(feature = "store")]
 fn regions(c: &mut Criterion) {
     const KEYS: u64 = 100_000;
 
@@ -250,6 +258,15 @@ fn regions(c: &mut Criterion) {
     group.finish();
 }
 
+fn all(c: &mut Criterion) {
+    commit(c);
+    #[cfg(feature = "store")]
+    {
+        follower(c);
+        regions(c);
+    }
+}
+
 criterion_group! {
     name = store;
     config = Criterion::default()
@@ -257,6 +274,6 @@ criterion_group! {
         .measurement_time(Duration::from_secs(2))
         .nresamples(10_000)
         .sample_size(10);
-    targets = commit, follower, regions
+    targets = all
 }
 criterion_main!(store);

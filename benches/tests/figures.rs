@@ -91,7 +91,7 @@ fn the_working_tree_is_compared_with_a_commit_and_left_alone() {
     let (code, table, progress) = figures("compare HEAD --json target.json", dir);
     assert_eq!(code, Some(1), "{table}{progress}");
     assert!(
-        table.replace(' ', "").contains("|200ns|250ns|0.80(0.80to0.80)|1.25|slower|"),
+        table.replace(' ', "").contains("|200ns|250ns|0.80(0.80to0.80)|1.25|7|slowerbyatleast"),
         "{table}"
     );
     assert!(fs::read_to_string(dir.join("target.json")).unwrap().contains(r#": "slower""#));
@@ -104,7 +104,7 @@ fn the_working_tree_is_compared_with_a_commit_and_left_alone() {
 
     commit(dir);
     set_nanos(dir, "200");
-    for (name, verdict) in [("HEAD", "faster |"), ("HEAD~", "same |")] {
+    for (name, verdict) in [("HEAD", "faster by at least 2"), ("HEAD~", "same |")] {
         let (code, table, _) = figures(&format!("compare {name}"), dir);
         assert!(code == Some(0) && table.contains(verdict), "{table}");
     }
@@ -141,6 +141,8 @@ fn both_sides_get_the_working_trees_settings_and_the_same_scope() {
 
     write(dir, "Cargo.toml", &manifest);
     expect("core", 100);
+    expect("core|kv", 140);
+    // The commit has no feature for the log alone.
     expect("core|log", 140);
 
     write(dir, ".cargo/config.toml", "include = ['flags.toml']");
@@ -149,9 +151,95 @@ fn both_sides_get_the_working_trees_settings_and_the_same_scope() {
     write(dir, ".cargo/flags.toml", "build.rustflags = ['--cfg', 'tuned']");
     expect("core", 120);
 
-    // Of these five builds of the commit, the first one is gone.
+    // Of these six builds of the commit, the first two are gone.
     let files = fs::read_dir(outside.path().join("compare")).unwrap();
     assert_eq!(files.filter(|file| file.as_ref().unwrap().file_name().len() == 29).count(), 4);
+}
+
+#[test]
+fn the_log_is_built_without_the_database() {
+    let Some(repository) = repository() else { return };
+    let dir = repository.path();
+    let features = "[features]\ndefault = ['store']\nlog = []\nstore = ['log']\n";
+    write(dir, "Cargo.toml", &format!("{MANIFEST}{features}"));
+    let check = r#"#[cfg(any(feature = "store", not(feature = "log")))] compile_error!("");"#;
+    write(dir, "all.rs", &(BENCHMARK.replace("NANOS", "1") + check));
+    commit(dir);
+    for (filter, expected) in [("log/", 0), ("kv/", 2)] {
+        let (code, _, errors) = figures(&format!("compare HEAD {filter} --no-run"), dir);
+        assert_eq!(code, Some(expected), "{errors}");
+    }
+}
+
+#[test]
+fn a_filter_is_checked_before_the_build_unless_a_benchmark_may_be_new() {
+    let Some(repository) = repository() else { return };
+    let dir = repository.path();
+    fs::create_dir_all(dir.join("benches/benches")).unwrap();
+    write(dir, "benches/benches/core.rs", "old");
+    let (_, hash, _) = run("git", "hash-object benches/benches/core.rs", dir);
+    write(dir, "benches/ids.txt", &format!("{hash}core/y: benchmark\n"));
+
+    let (code, _, errors) = figures("compare HEAD core/y core/x", dir);
+    assert_eq!(code, Some(2));
+    assert!(errors.contains("matches \"core/x\"") && !errors.contains("building"), "{errors}");
+
+    write(dir, "benches/benches/core.rs", "new");
+    let (code, _, errors) = figures("compare HEAD core/x", dir);
+    assert_eq!(code, Some(0), "{errors}");
+}
+
+/// Writes a program in place of a built one, and returns its path.
+fn script(dir: &Path, name: &str, text: &str) -> String {
+    // A file that this process has open for writing couldn't be run while another test forks.
+    write(dir, "text", &format!("#!/bin/sh\n{text}"));
+    assert_eq!(run("install", &format!("text {name}"), dir).0, Some(0));
+    format!("./{name}")
+}
+
+#[test]
+fn only_the_unclear_benchmarks_are_repeated_and_only_within_the_budget() {
+    let Some(repository) = repository() else { return };
+    let dir = repository.path();
+    // The new side of core/noisy is twice as fast and twice as slow in turn, for its first 20 rounds.
+    let side = r#"case "$*" in *--list*) printf 'core/%s: benchmark\n' quiet noisy; exit;; esac
+        echo >>$0.rounds; n=$(wc -l <$0.rounds); t=100
+        printf 'Testing core/quiet\nturn\t1\t100\t1\n'
+        [ $0 = ./old ] || [ $n -gt 20 ] || t=$((n % 2 * 150 + 50))
+        printf 'Testing core/noisy\nturn\t1\t%s\t1\n' $t"#;
+    let sides = format!("--old {} --new {}", script(dir, "old", side), script(dir, "new", side));
+
+    for (budget, noisy) in [("0s", "|8|unclear|"), ("1h", "|same|")] {
+        let (code, table, errors) =
+            figures(&format!("compare HEAD core {sides} --budget {budget}"), dir);
+        let rows: Vec<_> = table.lines().map(|line| line.replace(' ', "")).collect();
+        assert!(code == Some(0) && rows[2].ends_with("|8|same|"), "{table}{errors}");
+        assert!(rows[3].ends_with(noisy), "{table}");
+    }
+}
+
+#[test]
+fn both_simulators_get_the_options_of_cost_and_a_worse_figure_exits_with_1() {
+    let Some(repository) = repository() else { return };
+    let dir = repository.path();
+    let header = "|case|per second|median ms|p99 ms|messages|bytes sent|syncs|log bytes|";
+    let side = |syncs| format!("printf '{header}\\n|-|\\n|%s|1|1|1|1|1|{syncs}|1|\\n' \"$*\"");
+    let [one, two] = [1, 2].map(|syncs| script(dir, &syncs.to_string(), &side(syncs)));
+
+    for (old, new, expected, shown) in
+        [(&one, &two, 1, "worse 2.00"), (&two, &one, 0, "better 0.50")]
+    {
+        let options = "--rate 10 --reads --rate 20 --json costs.json";
+        let (code, table, errors) =
+            figures(&format!("compare HEAD cost --old {old} --new {new} {options}"), dir);
+        assert_eq!(code, Some(expected), "{errors}");
+        assert!(
+            table.contains("| --cost --rate 10,20 --reads |") && table.contains(shown),
+            "{table}"
+        );
+        assert!(table.contains("leaves out CPU time"), "{table}");
+        assert!(fs::read_to_string(dir.join("costs.json")).unwrap().contains(r#""syncs": 2.0"#));
+    }
 }
 
 #[test]
@@ -169,6 +257,14 @@ fn a_comparison_that_cannot_run_says_why_and_exits_with_2() {
     fails("HEAD --secs 0", "expected 0.001 to 86400 seconds");
     fails("HEAD --json missing/results.json", "expected a file in an existing directory");
     fails("HEAD --old target/compare/working-tree", "copy it first");
+    fails("HEAD --old all.rs", "there is no such program");
+    fails("HEAD cost", "the simulator of HEAD doesn't measure costs");
+    fails("HEAD cost core", "can't be combined with benchmarks");
+    fails("HEAD cost --clients 512 --stalls 50", "Lower --clients");
+    fails("HEAD cost --secs 1", "--secs doesn't apply");
+    fails("HEAD sim --budget 1m", "only applies to benchmarks");
+    fails("HEAD core --reads", "--reads only applies to `cargo compare COMMIT cost`");
+    fails("HEAD cost --old true --new true", "true has printed no costs");
     fails("HEAD --old true", "HEAD has none of the selected benchmarks");
     fails("HEAD sim", "the simulator of HEAD doesn't measure");
     fails("HEAD sim core", "can't be combined with benchmarks");
@@ -192,7 +288,7 @@ fn options_without_an_effect_are_reported() {
         let (code, _, errors) = figures(&format!("{arguments} --filter nothing"), dir.path());
         let warnings = errors.lines().filter(|line| line.contains("has no effect"));
         let options: Vec<_> = warnings.filter_map(|line| line.split(' ').nth(1)).collect();
-        assert_eq!((code, &options[..]), (Some(0), expected), "{errors}");
+        assert_eq!((code, &options[..]), (Some(1), expected), "{errors}");
         assert!(errors.contains("matches nothing"), "{errors}");
     }
 }
@@ -217,40 +313,74 @@ fn options_out_of_range_are_refused_before_anything_runs() {
         ("e2e --rounds 0", "--rounds must be between"),
         ("wal --secs NaN", "--secs must be between"),
         ("wal --dir file/logs", "can't write to file/logs"),
+        ("e2e --baseline ./missing", "there is no such program"),
+        ("core --filter n3,n4", "--filter n4 matches nothing"),
+        ("regions --filter idle,nothing", "--filter nothing matches nothing"),
+        ("scripts --filter c5/", "matches nothing among:\n  scripts/counter/c50"),
+        ("memory --only nothing", "--only matches nothing"),
+        ("servers --redis true --filter limitter", "--filter limitter matches nothing"),
+        ("servers --redis true --filter raftkv", "raftkv and redis have no load in common"),
+        ("servers --against etcd --etcd true --filter limiter", "have no load in common"),
     ] {
         let (code, _, errors) = figures(arguments, dir.path());
         assert!(code == Some(1) && errors.contains(why), "{arguments}: {code:?} {errors}");
+        assert!(!errors.contains("building"), "{errors}");
     }
 }
 
 /// Compares servers with a program in place of `benches/peers`. Returns the tables and the messages.
 fn compare_servers(arguments: &str, dir: &Path) -> (String, String) {
-    // `sh servers …` runs this.
+    // `sh servers …` runs this. The `GET`s of Redis vary threefold in its first 12 rounds.
     let script = r#"
-        echo "$@" >&2
-        for side in raftkv/6 raftkv-direct/9 etcd/2 redis/3; do
-            printf 'servers/%s/set/p256/c1\tops_per_s\t%s\t1/s\n' "${side%/*}" "${side#*/}"
+        echo "$@" >>calls
+        for name in $(echo "${2#--filter=}" | tr , ' '); do
+            case $name in
+            */redis/get/*) n=$(grep -c "$name" calls); rate=$((n > 12 ? 2 : n % 2 * 2 + 1));;
+            */raftkv/*) rate=6;; */raftkv-direct/*) rate=9;; */etcd/*) rate=2;; *) rate=3;;
+            esac
+            printf '%s\tops_per_s\t%s\t1/s\n' "$name" $rate
         done"#;
     write(dir, "servers", script);
     let (code, tables, errors) =
-        figures(&format!("servers --peers sh --program x {arguments}"), dir);
+        figures(&format!("servers --peers sh --program true {arguments}"), dir);
     assert_eq!(code, Some(0), "{errors}");
     (tables, errors)
 }
 
 #[test]
 fn servers_are_compared_with_redis_beside_etcd_or_alone() {
-    let dir = tempfile::tempdir().unwrap();
     for (arguments, has_etcd) in
         [("--redis true", false), ("--redis true --against etcd --etcd true", true)]
     {
-        let (tables, errors) = compare_servers(arguments, dir.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (tables, errors) = compare_servers(&format!("{arguments} --rounds 1"), dir.path());
         assert!(tables.replace(' ', "").contains("|3.00|plain|6.00|2.00|9.00|3.00|"), "{tables}");
-        assert!(tables.contains("It promises less"), "{tables}");
-        assert_eq!((tables.contains("etcd"), errors.contains("--no-etcd")), (has_etcd, !has_etcd));
-        assert!(errors.contains("--redis true") && !errors.contains("no effect"), "{errors}");
-        assert!(errors.contains("--dir=figures-data"), "{errors}");
+        assert!(
+            tables.contains("It promises less") && !errors.contains("no effect"),
+            "{tables}{errors}"
+        );
+
+        let calls = fs::read_to_string(dir.path().join("calls")).unwrap();
+        assert_eq!([tables.contains("etcd"), calls.contains("/etcd/set")], [has_etcd; 2]);
+        assert!(calls.contains("--redis true") && calls.contains("--dir=figures-data"), "{calls}");
     }
+}
+
+#[test]
+fn a_comparison_goes_on_with_the_rows_that_are_wide() {
+    let dir = tempfile::tempdir().unwrap();
+    let arguments = "--redis true --filter raftkv/,redis/ --batch 1";
+    let (tables, _) = compare_servers(arguments, dir.path());
+    assert!(tables.contains("3.00 (3.00 to 3.00)") && !tables.contains("direct"), "{tables}");
+
+    let calls = fs::read_to_string(dir.path().join("calls")).unwrap();
+    let rounds =
+        ["/raftkv/set/", "/raftkv/get/", "/redis/get/"].map(|it| calls.matches(it).count());
+    assert!(rounds[0] == 7 && rounds[1] > 20 && rounds[1] == rounds[2], "{rounds:?}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let (tables, _) = compare_servers(&format!("{arguments} --budget 0s"), dir.path());
+    assert!(tables.contains("raise --budget"), "{tables}");
 }
 
 #[test]
@@ -262,7 +392,7 @@ fn servers_that_miss_a_rate_fail_after_all_results_are_written() {
         };
         write(dir.path(), "servers", &(run("slow", unsent) + &run("fast", "0")));
 
-        let arguments = "servers --peers sh --program x --rate 100 --chart chart.svg";
+        let arguments = "servers --peers sh --program true --rate 100 --chart chart.svg";
         let (code, tables, errors) = figures(arguments, dir.path());
         assert_eq!(code, Some(expected), "{errors}");
         assert_eq!(errors.contains("RATE MISSED in slow, so"), expected == 1, "{errors}");

@@ -23,7 +23,7 @@ pub const FILTER: &str = "headline";
 const SAMPLES: usize = 10;
 
 /// The file in which criterion saves a benchmark's times.
-const ESTIMATES: &str = "estimates.json";
+const SAMPLE: &str = "sample.json";
 
 /// Follows the table.
 const LEGEND: &str = "\
@@ -32,6 +32,7 @@ const LEGEND: &str = "\
   `mapped`, `direct` or `written` is how the log reaches the disk, and `p256` means 256 bytes.
 - `rtt0.5` adds a round trip of 0.5 ms. `model1` gives each store a simulated disk, with syncs of
   1 ms. Without `model` or `own`, the stores share this machine's disk.
+- The range is that of the samples, which are all from one cluster. Another run may lie outside it.
 - The floor is a round trip and a sync. The limit is the rate that the floor and the disk allow.
 ";
 
@@ -98,7 +99,7 @@ pub fn run() -> Result<(), Box<dyn Error>> {
         .with_filter(format!("^({})$", names.join("|")))
         .without_plots();
 
-    let files = ResultFiles::before_run(ids.iter().map(|id| results_of(&home, id).join(ESTIMATES)));
+    let files = ResultFiles::before_run(ids.iter().map(|id| results_of(&home, id).join(SAMPLE)));
     core::propose(&mut criterion);
     core::commit(&mut criterion);
     // Whoever sets a time may want it to be shorter than a cycle of the background work.
@@ -142,19 +143,20 @@ fn results_of(home: &Path, id: &Id) -> PathBuf {
     home.join(id.each_ref().map(|part| part.replace('/', "_")).join("/")).join("new")
 }
 
-/// Reads the entries per iteration, and the mean time between the bounds of its interval. All samples
-/// have the same number of iterations, so that is all time divided by all of them, stalls included.
+/// Reads the entries per iteration, and the mean time between those of the fastest and the slowest
+/// sample. The mean is all time divided by all iterations, stalls included.
 fn read(results: &Path) -> Result<(u64, [f64; 3]), Box<dyn Error>> {
     let json = |file: &str| -> Result<Value, Box<dyn Error>> {
         Ok(serde_json::from_slice(&fs::read(results.join(file))?)?)
     };
 
     let entries = json("benchmark.json")?["throughput"]["ElementsAndBytes"]["elements"].as_u64();
-    let mean = &json(ESTIMATES)?["mean"];
-    let interval = &mean["confidence_interval"];
-    let nanos = [&interval["lower_bound"], &mean["point_estimate"], &interval["upper_bound"]];
-    match (entries, nanos.map(Value::as_f64)) {
-        (Some(entries), [Some(low), Some(mean), Some(high)]) => Ok((entries, [low, mean, high])),
-        _ => Err("its files have an unknown format".into()),
-    }
+    let sample = json(SAMPLE)?;
+    let times: Vec<f64> = serde_json::from_value(sample["times"].clone())?;
+    let iterations: Vec<f64> = serde_json::from_value(sample["iters"].clone())?;
+
+    let each = || times.iter().zip(&iterations).map(|(time, iterations)| time / iterations);
+    let mean = times.iter().sum::<f64>() / iterations.iter().sum::<f64>();
+    let nanos = [each().fold(mean, f64::min), mean, each().fold(mean, f64::max)];
+    Ok((entries.ok_or("its files have an unknown format")?, nanos))
 }

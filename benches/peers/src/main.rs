@@ -41,6 +41,9 @@ mod rig;
 #[path = "../../src/measure/rounds.rs"]
 #[rustfmt::skip]
 mod rounds;
+#[path = "../../src/measure/server_loads.rs"]
+#[rustfmt::skip]
+mod server_loads;
 #[cfg(feature = "etcd")]
 mod servers;
 mod subject;
@@ -69,12 +72,16 @@ Usage: peers SUBCOMMAND [OPTIONS], with the options of the same subcommand of `f
   servers   real servers of etcd, Redis and raftkv; needs `--features etcd`";
 
 fn main() {
-    if turn::is_side() {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let what = args.first().map_or("help", |s| s.as_str());
+    if turn::is_side() && what == "servers" {
+        // It must outlive its comparison to kill its servers, which it does at its next turn.
+        // SAFETY: it only takes numbers.
+        unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
+    } else if turn::is_side() {
         // SAFETY: it only takes numbers. See `begin_side` in `measure/sides.rs` for the reason.
         unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) };
     }
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let what = args.first().map_or("help", |s| s.as_str());
     let opts = util::Opts::parse(args.get(1..).unwrap_or(&[]));
     // If a node's thread panics, the client would wait forever. `servers` has no such threads, and
     // must unwind to kill its processes.

@@ -1,7 +1,7 @@
 //! `servers`: three processes of raftkv and three of etcd on this machine, with SET and GET
 //! from many clients.
 //!
-//! The clusters run in turn, with the same clients, keys and values, and are new in each round.
+//! The clusters take turns, with the same clients, keys and values, and are new in each round.
 //! Clients only talk to the leader, and wait for an answer before they send the next request.
 //! Before a write is answered, it is on the disks of a majority. raftkv speaks RESP, with a
 //! connection per client. etcd speaks gRPC, with `--conns` connections that all clients share,
@@ -12,7 +12,7 @@
 //! on one connection.
 //!
 //! `--redis PROGRAM` adds a master of Redis with two replicas, and the same client as raftkv. All
-//! three sync each write, but the master doesn't wait for the others. `--no-etcd` leaves out etcd.
+//! three sync each write, but the master doesn't wait for the others.
 //! `--baseline PROGRAM` adds another build of raftkv, and `--rate` selects an open loop. `--outages`
 //! makes the leader fail during that loop.
 
@@ -21,8 +21,7 @@ mod outage;
 mod steady;
 
 use std::cell::RefCell;
-use std::future::Future;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -37,17 +36,20 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use self::limiter::Hit;
+use self::limiter::Limiter;
 use crate::leader::{at_leader, term_in_info};
 use crate::processes::{free_addresses, Outcome, Processes};
+use crate::server_loads::{Axes, Kind, ServerLoad, KEYS};
+use crate::turn;
 use crate::util::*;
 
-/// Without `--keys`, this many are used in ascending order.
-const KEYS: u64 = 10_000;
-/// With it, this prime scatters the requests over the keys.
+/// With `--keys`, this prime scatters the requests over them. Otherwise, they ascend.
 const STRIDE: u64 = 2_654_435_761;
 
 const WARM_UP: Duration = Duration::from_secs(2);
+
+/// Filling and draining the requests in flight must be a small part of a turn.
+const TURN: Duration = Duration::from_millis(200);
 
 // ---- Servers ----
 
@@ -67,8 +69,13 @@ struct Servers {
 }
 
 impl Servers {
-    fn start(system: System, program: &Path, extra: &[&str], dir: &Path) -> Outcome<Servers> {
-        let mut processes = Processes::new(dir, &format!("{system:?}"));
+    fn start(
+        (system, name): (System, &str),
+        program: &Path,
+        extra: &[&str],
+        dir: &Path,
+    ) -> Outcome<Servers> {
+        let mut processes = Processes::new(dir, name);
         let mut clients = free_addresses(6)?;
         let peers = clients.split_off(3);
         match system {
@@ -108,7 +115,7 @@ impl Servers {
     }
 
     /// Runs a round at the leader. See [`at_leader`].
-    fn at_leader<T>(&self, runtime: &Runtime, mut round: impl AsyncFnMut(&str) -> T) -> T {
+    fn at_leader<T>(&self, runtime: &Runtime, round: impl FnMut(&str) -> T) -> T {
         let ask = async |address: &str| match self.system {
             System::Etcd => Etcd::connect(address).await?.term_as_leader().await,
             _ => Ok(term_in_info(&Redis::connect(address).await?.info().await?)),
@@ -117,7 +124,7 @@ impl Servers {
             let answer = async { tokio::time::timeout(Duration::from_secs(5), ask(address)).await };
             runtime.block_on(answer).ok()?.ok()?
         };
-        let result = at_leader(&self.addresses, term_of, |leader| runtime.block_on(round(leader)));
+        let result = at_leader(&self.addresses, term_of, round);
         result.unwrap_or_else(|why| panic!("{:?}: {why}", self.system))
     }
 }
@@ -355,13 +362,6 @@ fn name_of(key: u64, len: usize) -> String {
     format!("{len}:{key:08}")
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Kind {
-    Set,
-    Get,
-    Limiter(Hit),
-}
-
 #[derive(Clone, Copy)]
 struct Requests {
     kind: Kind,
@@ -372,10 +372,17 @@ struct Requests {
     stride: u64,
 }
 
-/// Lets each client send one pipeline after the other, and returns all latencies.
-async fn load(clients: Vec<Client>, requests: Requests, value: Bytes, time: Duration) -> Lat {
+/// Lets each client send one pipeline after the other, and returns all latencies. `counter` chooses
+/// the keys.
+async fn load(
+    clients: &mut Vec<Client>,
+    requests: Requests,
+    counter: &Arc<AtomicU64>,
+    value: &Bytes,
+    time: Duration,
+) -> Lat {
     let Requests { kind, depth, keys, stride } = requests;
-    let (stop, counter) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
     let ask = |mut client: Client| {
         let (stop, counter, value) = (stop.clone(), counter.clone(), value.clone());
         tokio::spawn(async move {
@@ -392,27 +399,112 @@ async fn load(clients: Vec<Client>, requests: Requests, value: Bytes, time: Dura
                 let elapsed = start.elapsed();
                 (0..depth).for_each(|_| lat.push(elapsed));
             }
-            lat
+            (client, lat)
         })
     };
-    let tasks: Vec<_> = clients.into_iter().map(ask).collect();
+    let tasks: Vec<_> = clients.drain(..).map(ask).collect();
     tokio::time::sleep(time).await;
     stop.store(true, Relaxed);
-    let mut lat = Lat::default();
+    let mut all = Lat::default();
     for task in tasks {
-        lat.extend(task.await.expect("a client does not panic"));
+        let (client, lat) = task.await.expect("a client does not panic");
+        clients.push(client);
+        all.extend(lat);
     }
-    lat
+    all
+}
+
+/// What all cells share.
+struct Driver {
+    runtime: Rc<Runtime>,
+    dir: PathBuf,
+    /// The connections of etcd's clients.
+    conns: usize,
+    secs: Duration,
+}
+
+impl Driver {
+    /// Returns servers that have all keys, and are warm.
+    fn start(&self, subject: &Subject, requests: Requests, count: usize, value: &Bytes) -> Servers {
+        let Subject { system, name, program, extra } = subject;
+        // Otherwise, the next side could choose the same ports.
+        let servers = turn::alone(|| {
+            let servers = Servers::start((*system, name), Path::new(program), extra, &self.dir);
+            let servers = servers.unwrap_or_else(|why| panic!("{why}"));
+            servers.at_leader(&self.runtime, |_| ());
+            servers
+        });
+
+        servers.at_leader(&self.runtime, |leader| {
+            let clients = self.runtime.block_on(clients(*system, leader, 8, self.conns));
+            self.runtime.block_on(fill(clients, requests.keys, value));
+            // A new log has yet to fill its files.
+            let depth = if *system == System::Etcd { 1 } else { count.min(64) };
+            let writes = Requests { kind: Kind::Set, depth, ..requests };
+            self.closed_loop(&servers, leader, (writes, count), value, WARM_UP);
+        });
+        servers
+    }
+
+    /// Keeps `count` requests in flight for this time, in turns if this process is a side.
+    fn closed_loop(
+        &self,
+        servers: &Servers,
+        leader: &str,
+        (requests, count): (Requests, usize),
+        value: &Bytes,
+        time: Duration,
+    ) -> Vec<Figure> {
+        let runtime = &self.runtime;
+        if let Kind::Limiter(hit) = requests.kind {
+            let mut limiter =
+                Some(runtime.block_on(Limiter::connect(leader, hit)).expect("the leader answers"));
+            return measure(servers, time, |time| {
+                // On the worker thread, as the other clients are.
+                let (mut own, value) = (limiter.take().expect("it was put back"), value.clone());
+                let task = runtime
+                    .spawn(async move { (own.load(requests.keys, &value, time).await, own) });
+                let (lat, own) = runtime.block_on(task).expect("a client does not panic");
+                limiter = Some(own);
+                lat.unwrap_or_else(|why| panic!("{why}"))
+            });
+        }
+
+        let connections = count / requests.depth;
+        let mut clients =
+            runtime.block_on(clients(servers.system, leader, connections, self.conns));
+        let counter = Arc::default();
+        measure(servers, time, |time| {
+            runtime.block_on(load(&mut clients, requests, &counter, value, time))
+        })
+    }
+}
+
+/// A system with its settings.
+struct Subject {
+    system: System,
+    name: &'static str,
+    program: String,
+    extra: &'static [&'static str],
 }
 
 pub fn run(opts: &Opts) {
-    let rates = opts.list("rate", &[]);
-    let secs = opts.secs(if rates.is_empty() { 2.0 } else { 60.0 });
-    let (dir, conns) = (opts.dir(), opts.num("conns", 8) as usize);
+    let axes = Axes {
+        payloads: opts.list("payload", &[]),
+        clients: opts.list("clients", &[]),
+        batches: opts.list("batch", &[]),
+        rates: opts.list("rate", &[]),
+        keys: opts.has("keys").then(|| opts.num("keys", KEYS)),
+    };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(opts.num("threads", 1) as usize).enable_all().build();
-    let runtime = Rc::new(runtime.unwrap());
-    let keys = opts.num("keys", KEYS).max(1);
+    let driver = Rc::new(Driver {
+        runtime: Rc::new(runtime.unwrap()),
+        dir: opts.dir(),
+        conns: opts.num("conns", 8) as usize,
+        secs: opts.secs(if axes.rates.is_empty() { 2.0 } else { 60.0 }),
+    });
+    let (keys, stride) = axes.keys.map_or((KEYS, 1), |keys| (keys.max(1), STRIDE));
 
     // One cluster runs at a time. It serves the closed loops of one subject, payload and round.
     let running = Rc::new(RefCell::new(None));
@@ -424,88 +516,52 @@ pub fn run(opts: &Opts) {
         (System::Raftkv, "raftkv-direct", "raftkv", &["--wal", "direct"]),
         (System::Redis, "redis", "redis", &[]),
     ] {
-        if (system == System::Etcd && opts.has("no-etcd"))
-            || (["redis", "baseline"].contains(&name) && !opts.has(name))
-        {
+        if ["redis", "baseline"].contains(&name) && !opts.has(name) {
             continue;
         }
 
-        let program = opts.text(program, program);
+        let subject =
+            Rc::new(Subject { system, name, program: opts.text(program, program), extra });
         if opts.has("outages") {
             // The route of the log doesn't matter here, and a replica of Redis takes no writes.
             if extra.is_empty() && system != System::Redis {
-                cells.extend(outage::cells(opts, &runtime, (system, name), &program));
+                cells.extend(outage::cells(
+                    opts,
+                    &driver.runtime,
+                    (system, name),
+                    &subject.program,
+                ));
             }
             continue;
         }
 
-        let loads = loads(opts, system, keys);
-        for (payload, &(count, requests, rate)) in opts
-            .list("payload", &[256])
-            .into_iter()
-            .flat_map(|it| loads.iter().map(move |load| (it, load)))
+        for load @ ServerLoad { kind, payload, in_flight: count, depth, rate, .. } in
+            axes.loads(system != System::Etcd)
         {
-            let op = match requests.kind {
-                Kind::Set => "set",
-                Kind::Get => "get",
-                Kind::Limiter(Hit::Incr) => "limiter-incr",
-                Kind::Limiter(Hit::Transaction) => "limiter-transaction",
-                Kind::Limiter(Hit::Script) => "limiter-script",
-            };
-            let mut id = format!("servers/{name}/{op}/p{payload}/c{count}");
-            id.extend(
-                (requests.depth > 1 && rate.is_none()).then(|| format!("/d{}", requests.depth)),
-            );
-            id.extend(opts.has("keys").then(|| format!("/k{keys}")));
-            id.extend(rate.map(|rate| format!("/rate{rate}")));
-
-            let (runtime, running, dir) = (runtime.clone(), running.clone(), dir.clone());
-            let (program, value, mut round) = (program.clone(), Bytes::from(noise(payload, 19)), 0);
+            let (id, requests) =
+                (format!("servers/{name}/{load}"), Requests { kind, depth, keys, stride });
+            let (driver, running, subject) = (driver.clone(), running.clone(), subject.clone());
+            let (value, mut round) = (Bytes::from(noise(payload, 19)), 0);
             cells.push(cell(id.clone(), move || {
                 round += 1;
                 let wanted = (name, payload, round, rate.map(|rate| (rate, count)));
                 let mut running = running.borrow_mut();
                 running.take_if(|(known, _)| *known != wanted);
                 let (_, servers) = running.get_or_insert_with(|| {
-                    let servers = Servers::start(system, Path::new(&program), extra, &dir);
-                    let servers = servers.unwrap_or_else(|why| panic!("{why}"));
-                    servers.at_leader(&runtime, async |leader| {
-                        fill(clients(system, leader, 8, conns).await, keys, &value).await;
-                        // A new log has yet to fill its files.
-                        let depth = if system == System::Etcd { 1 } else { count.min(64) };
-                        let writes = Requests { kind: Kind::Set, depth, ..requests };
-                        load(
-                            clients(system, leader, count / depth, conns).await,
-                            writes,
-                            value.clone(),
-                            WARM_UP,
-                        )
-                        .await;
-                    });
-                    (wanted, servers)
+                    (wanted, driver.start(&subject, requests, count, &value))
                 });
                 wait_for_checkpoints();
 
+                let Driver { runtime, conns, secs, .. } = &*driver;
                 let Some(rate) = rate else {
-                    return servers.at_leader(&runtime, async |leader| {
-                        if let Kind::Limiter(hit) = requests.kind {
-                            let redis = Redis::connect(leader).await.expect("the leader answers");
-                            let load = limiter::load(redis, hit, keys, value.clone(), secs);
-                            let lat = async {
-                                let lat =
-                                    tokio::spawn(load).await.expect("a client does not panic");
-                                lat.unwrap_or_else(|why| panic!("{id}: {why}"))
-                            };
-                            return measure(servers, lat).await;
-                        }
-                        let clients = clients(system, leader, count / requests.depth, conns).await;
-                        measure(servers, load(clients, requests, value.clone(), secs)).await
+                    return servers.at_leader(runtime, |leader| {
+                        driver.closed_loop(servers, leader, (requests, count), &value, *secs)
                     });
                 };
                 eprintln!("{id}");
-                let (seconds, figures) = servers.at_leader(&runtime, async |leader| {
-                    let clients = clients(system, leader, count, conns).await;
-                    steady::run(servers, clients, requests, rate, value.clone(), secs).await
+                let (seconds, figures) = servers.at_leader(runtime, |leader| {
+                    let clients = runtime.block_on(clients(system, leader, count, *conns));
+                    steady::run((servers, runtime), clients, requests, rate, value.clone(), *secs)
                 });
                 println!("run\t{name}, {count} clients, {payload} B, {rate} per second\n{seconds}");
                 figures.iter().for_each(|it| crate::text::print(&id, it.metric, it.value, it.unit));
@@ -513,48 +569,7 @@ pub fn run(opts: &Opts) {
             }));
         }
     }
-    // This has no effect with `--rate`, but `figures` always passes it, so it deserves no warning.
-    opts.has("each-round");
     interleave(cells, opts.rounds(3), opts);
-}
-
-/// Returns each number of requests in flight with each kind of request, or with each rate.
-fn loads(opts: &Opts, system: System, keys: u64) -> Vec<(usize, Requests, Option<usize>)> {
-    let stride = if opts.has("keys") { STRIDE } else { 1 };
-    let counts = opts.list("clients", &[256]);
-    // etcd has no pipelines.
-    let mut pipelines = opts.list("batch", &[64]);
-    pipelines.retain(|depth| *depth != 1 && system != System::Etcd);
-    if opts.has("rate") {
-        let requests =
-            Requests { kind: Kind::Set, depth: *pipelines.first().unwrap_or(&1), keys, stride };
-        let at = |rate| counts.iter().map(move |&count| (count, requests, Some(rate)));
-        return opts.list("rate", &[]).into_iter().flat_map(at).collect();
-    }
-
-    let writes = [1].into_iter().chain(pipelines).map(|depth| (Kind::Set, depth));
-
-    let mut loads = Vec::new();
-    for (kind, depth) in writes.chain([(Kind::Get, 1)]) {
-        let fitting: Vec<_> =
-            counts.iter().filter(|count| count.checked_rem(depth) == Some(0)).collect();
-        if fitting.is_empty() && opts.has("batch") {
-            eprintln!("warning: --batch {depth} has no effect, since it divides none of --clients");
-        }
-        loads.extend(
-            fitting.into_iter().map(|&count| (count, Requests { kind, depth, keys, stride }, None)),
-        );
-    }
-    if system != System::Etcd {
-        loads.extend([Hit::Incr, Hit::Transaction, Hit::Script].map(|hit| {
-            (
-                limiter::IN_FLIGHT,
-                Requests { kind: Kind::Limiter(hit), depth: 1, keys, stride },
-                None,
-            )
-        }));
-    }
-    loads
 }
 
 /// Waits for the checkpoints that earlier requests have caused, up to 3 s.
@@ -568,11 +583,22 @@ fn wait_for_checkpoints() {
     }
 }
 
-async fn measure(servers: &Servers, load: impl Future<Output = Lat>) -> Vec<Figure> {
+/// Lets `load` run for this time in all.
+fn measure(
+    servers: &Servers,
+    time: Duration,
+    mut load: impl FnMut(Duration) -> Lat,
+) -> Vec<Figure> {
     let cpu_seconds = || servers.processes.processor_time().expect("the servers run").as_secs_f64();
-    let (start, cpu) = (Instant::now(), cpu_seconds());
-    let mut lat = load.await;
-    let (elapsed, cpu) = (start.elapsed(), cpu_seconds() - cpu);
+    let (mut lat, mut elapsed) = (Lat::default(), Duration::ZERO);
+    let (mut cpu_before, mut cpu) = (None, 0.0);
+    turn::take(time, TURN, |time| {
+        let (cpu_before, start) = (*cpu_before.get_or_insert_with(cpu_seconds), Instant::now());
+        lat.extend(load(time));
+        elapsed += start.elapsed();
+        cpu = cpu_seconds() - cpu_before;
+    });
+
     let done = lat.count() as f64;
     let mut figures = vec![
         fig("ops_per_s", done / elapsed.as_secs_f64(), "1/s"),

@@ -6,7 +6,6 @@ pub use crate::rig::noise;
 use crate::rig::{Plan, Subject};
 pub use crate::rounds::{during as for_time, figure as fig, Cell, Figure, Latencies as Lat};
 use crate::rounds::{print_median, take_rounds};
-use crate::text::print;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -91,17 +90,12 @@ pub fn cell(name: impl Into<String>, run: impl FnMut() -> Vec<Figure> + 'static)
     Cell::new(name, run)
 }
 
-/// Measures the cells that `--filter` selects, and prints their medians, or with `--each-round`,
-/// the values of all rounds.
+/// Measures the cells that `--filter` selects, and prints their medians.
 pub fn interleave(mut cells: Vec<Cell>, rounds: usize, opts: &Opts) {
     let only = opts.text("filter", "");
     cells.retain(|c| only.is_empty() || only.split(',').any(|o| c.name.contains(o)));
     for (name, figure, values) in take_rounds(cells, rounds) {
-        if opts.has("each-round") {
-            values.iter().for_each(|value| print(&name, figure.metric, *value, figure.unit));
-        } else {
-            print_median(&name, figure, values, !opts.has("no-range"));
-        }
+        print_median(&name, figure, values, !opts.has("no-range"));
     }
 }
 

@@ -66,7 +66,7 @@ enum Measurement {
     /// with `steady` cover the last third of --secs, which is 60 by default.
     #[cfg(feature = "store")]
     Overload(FigureOptions),
-    /// Tell whether the working tree is faster or slower than a commit
+    /// Tell whether the working tree is faster or slower than a commit, or what it costs
     ///
     /// The commit is built in target/compare, with the dependencies that are already compiled. The
     /// last four such builds are kept. Each side runs its own version of the benchmarks.
@@ -77,6 +77,9 @@ enum Measurement {
     /// The sides alternate every 4 to 40 ms in random order, and the waiting side is suspended. Each
     /// repetition starts new processes. The CPU time is that of the whole process, so for
     /// core/propose, it includes the commits that aren't timed.
+    ///
+    /// `cargo compare COMMIT cost` prints what requests cost in the simulators of both sides. Those
+    /// figures are exact, also on a busy machine, but leave out CPU time.
     ///
     /// `cargo compare COMMIT sim` runs the simulators of both sides on the same seeds instead, and
     /// tells whether clients are served worse in any kind of lasting trouble.
@@ -99,7 +102,8 @@ fn main() -> ExitCode {
     // If the arguments are invalid, this prints the usage and exits with code 2.
     let measurement = Measurement::parse();
     if let Measurement::Compare(options) = &measurement {
-        return compare(options);
+        let matches = Measurement::command().get_matches();
+        return compare(options, matches.subcommand().expect("it was parsed").1);
     }
 
     let outcome = check_options().and_then(|options| {
@@ -153,7 +157,7 @@ fn run(measurement: &Measurement, options: &FigureOptions) -> Result<(), String>
         Measurement::Servers(_) => {
             #[cfg(feature = "store")]
             store::routes::routes_in(&options.dir);
-            benches::against::servers(options)?;
+            benches::servers::run(options)?;
         }
         #[cfg(feature = "store")]
         Measurement::E2e(_) => store::e2e::try_run(options)?,
@@ -166,20 +170,23 @@ fn run(measurement: &Measurement, options: &FigureOptions) -> Result<(), String>
         #[cfg(feature = "store")]
         Measurement::Overload(_) => store::overload::overload(options)?,
         _ if let Some(peer) = options.against => benches::against::run(peer, options)?,
-        Measurement::Core(_) => benches::core::run(options),
+        Measurement::Core(_) => benches::core::run(options)?,
         Measurement::CoreFixed(_) => benches::core::run_fixed(options),
         Measurement::Memory(_) => benches::memory::run(options)?,
         #[cfg(feature = "store")]
-        Measurement::Wal(_) => on_disk(options, store::wal::run),
+        Measurement::Wal(_) => on_disk(options, store::wal::run)?,
         #[cfg(feature = "store")]
-        Measurement::Floor(_) => on_disk(options, store::floor::run),
+        Measurement::Floor(_) => on_disk(options, store::floor::run)?,
     }
     Ok(())
 }
 
 /// Warns of the routes that don't work in the directory, and then measures.
 #[cfg(feature = "store")]
-fn on_disk(options: &FigureOptions, measure: fn(&FigureOptions)) {
+fn on_disk(
+    options: &FigureOptions,
+    measure: fn(&FigureOptions) -> Result<(), String>,
+) -> Result<(), String> {
     store::routes::routes_in(&options.dir);
-    measure(options);
+    measure(options)
 }

@@ -15,16 +15,13 @@ use crate::measure::turn;
 pub use crate::report::text::print;
 
 /// Measures all selected cells, and prints the median and range of each result.
-pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &FigureOptions) {
-    for part in &options.filter {
-        if !cells.iter().any(|cell| cell.name.contains(part)) {
-            eprintln!("warning: --filter {part} matches nothing");
-        }
-    }
+pub fn run(mut cells: Vec<Cell>, rounds: usize, options: &FigureOptions) -> Result<(), String> {
+    options.check_filter(&Vec::from_iter(cells.iter().map(|cell| &cell.name)))?;
     cells.retain(|cell| options.wants(&cell.name));
     for (name, figure, values) in take_rounds(cells, rounds) {
         print_median(&name, figure, values, !options.no_range);
     }
+    Ok(())
 }
 
 /// Fails if any run has missed its rate. Call this after all results have been written.

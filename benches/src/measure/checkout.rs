@@ -50,6 +50,15 @@ impl Checkout {
         Ok(Checkout { root: path("workspace_root")?, libraries, home, _lock: lock })
     }
 
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Returns Git's hash of each file's content, one on each line.
+    pub(super) fn hashes(&self, files: impl Iterator<Item = PathBuf>) -> Result<String, String> {
+        output(self.git().arg("hash-object").args(files))
+    }
+
     /// Returns the hash of a commit. Fails unless its benchmarks can take turns, or its simulator can
     /// measure.
     pub(super) fn resolve(&self, name: &str, scope: Scope) -> Result<String, String> {
@@ -62,11 +71,19 @@ impl Checkout {
         let hash = verify(name).and_then(|object| verify(&format!("{object}^{{commit}}")));
         let hash = hash.map_err(|_| format!("there is no commit {name:?}; see `git log`"))?;
 
-        let measures = ["grep", "--quiet", "run_measured", &hash, "--", "tests/src"];
-        if scope == Scope::Simulator && output(self.git().args(measures)).is_err() {
+        let has = |word: &str| {
+            output(self.git().args(["grep", "--quiet", word, &hash, "--", "tests/src"])).is_ok()
+        };
+        if scope == Scope::Service && !has("run_measured") {
             return Err(format!(
                 "the simulator of {name} doesn't measure how clients are served. Choose a later \
                  commit, whose `sim` has --measure"
+            ));
+        }
+        if scope == Scope::Costs && !has("CostOptions") {
+            return Err(format!(
+                "the simulator of {name} doesn't measure costs. Choose a later commit, which has \
+                 tests/costs.txt"
             ));
         }
 
@@ -151,25 +168,25 @@ impl Checkout {
         scope: Scope,
         name: &str,
     ) -> Result<PathBuf, String> {
-        let (arguments, target) = match scope {
+        let (arguments, target) = match scope.is_simulator() {
             // The simulator's figures don't depend on its speed, so it gets the build of `cargo sim`.
-            Scope::Simulator => ("build --package tests --features sim --bin", "sim"),
-            Scope::Core | Scope::All => ("bench --package benches --no-run --bench", "all"),
+            true => ("build --package tests --features sim --bin", "sim"),
+            false => ("bench --package benches --no-run --bench", "all"),
         };
         cargo.args(arguments.split(' ')).args([target, "--locked"]);
         cargo.current_dir(&self.root).arg("--manifest-path").arg(source.join("Cargo.toml"));
         cargo.args(["--no-default-features", "--message-format=json-render-diagnostics"]);
-        if scope == Scope::All {
-            cargo.args(["--features", &self.features_without_plots(source)?]);
+        if matches!(scope, Scope::Log | Scope::All) {
+            cargo.args(["--features", &self.features(source, scope)?]);
         }
         // Cargo also builds this side's `figures`, which must not replace the one in `target`.
         cargo.arg("--target-dir").arg(self.home.join("out"));
         cargo.env("CARGO_BUILD_BUILD_DIR", &self.libraries);
 
         let messages = output(cargo.stderr(Stdio::inherit()));
-        let messages = messages.map_err(|_| match scope {
-            Scope::Simulator => format!("the simulator of {name} doesn't build"),
-            Scope::Core | Scope::All => format!("the benchmarks of {name} don't build"),
+        let messages = messages.map_err(|_| match scope.is_simulator() {
+            true => format!("the simulator of {name} doesn't build"),
+            false => format!("the benchmarks of {name} don't build"),
         })?;
 
         for message in messages.lines().flat_map(serde_json::from_str::<Value>) {
@@ -182,22 +199,28 @@ impl Checkout {
         Err(format!("Cargo has built no program for {name}"))
     }
 
-    /// Returns the default features of the benchmarks in `source`. A comparison draws no plots.
-    fn features_without_plots(&self, source: &Path) -> Result<String, String> {
+    /// Returns the features that the benchmarks in `source` need. A comparison draws no plots.
+    fn features(&self, source: &Path, scope: Scope) -> Result<String, String> {
         let metadata = metadata(cargo().current_dir(source))?;
-        let packages = metadata["packages"].as_array().into_iter().flatten();
-        let features = packages.filter(|package| package["name"] == "benches");
-        let features = features.filter_map(|package| package["features"]["default"].as_array());
-        let names = features.flatten().filter_map(Value::as_str).filter(|name| *name != "plots");
-        Ok(names.collect::<Vec<_>>().join(","))
+        let mut packages = metadata["packages"].as_array().into_iter().flatten();
+        let features = &packages
+            .find(|package| package["name"] == "benches")
+            .unwrap_or(&Value::Null)["features"];
+        // An older commit only has the log with all else.
+        if scope == Scope::Log && features["log"].is_array() {
+            return Ok("log".to_owned());
+        }
+
+        let names = features["default"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        Ok(Vec::from_iter(names.filter(|name| *name != "plots")).join(","))
     }
 
     /// Hashes the compiler's version and options. A kept build is of no use after they change.
     fn settings(&self, manifest: &str, scope: Scope) -> Result<u64, String> {
         let names = ["RUSTFLAGS", "RUSTC", "LINKER", "BUILD_TARGET", "CARGO_INCREMENTAL"];
-        let profiles: &[&str] = match scope {
-            Scope::Simulator => &["CARGO_PROFILE_DEV"],
-            Scope::Core | Scope::All => &["CARGO_PROFILE_RELEASE", "CARGO_PROFILE_BENCH"],
+        let profiles: &[&str] = match scope.is_simulator() {
+            true => &["CARGO_PROFILE_DEV"],
+            false => &["CARGO_PROFILE_RELEASE", "CARGO_PROFILE_BENCH"],
         };
         let names = [&names[..], profiles].concat();
         let mut options: Vec<_> = env::vars_os().collect();
@@ -213,6 +236,8 @@ impl Checkout {
         let version = output(Command::new("rustc").arg("-vV").current_dir(&self.root))?;
         let mut hasher = DefaultHasher::new();
         let profiles = lines(manifest, true);
+        // Both kinds of simulation use the same program.
+        let scope = if scope.is_simulator() { Scope::Service } else { scope };
         (version, options, configs, profiles, scope, &self.libraries).hash(&mut hasher);
         Ok(hasher.finish())
     }

@@ -1,23 +1,24 @@
-//! `cargo compare`: whether the working tree is faster or slower than a commit, or serves worse.
+//! `cargo compare`: whether the working tree is faster or slower than a commit, costs more, or
+//! serves worse.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 use serde_json::Value;
 
 use crate::measure::cells::warn_if_busy;
 use crate::measure::checkout::Checkout;
-use crate::measure::options::check_output;
-use crate::measure::routine;
+use crate::measure::costs::{self, CostOptions};
+use crate::measure::options::{BUDGET, check_output, check_program};
 use crate::measure::scope::Scope;
-use crate::measure::sides::{self, Cores};
 use crate::measure::simulators::{self, FIRST_MAX};
-use crate::report::changes::{Changes, Measured};
+use crate::measure::timings::{self, Effort};
+use crate::measure::{catalog, routine};
 use crate::report::service::ServiceChanges;
 
 /// A few benchmarks of the core, the replicated log and the key-value store.
@@ -27,50 +28,21 @@ const DEFAULT_FILTERS: [&str; 3] = [
     "^kv/commit/mapped/p256/w(64|512)$",
 ];
 
-const DEFAULT_TIME: Duration = Duration::from_secs(2);
-
-/// With fewer rounds, an interval is too wide for any verdict.
-const ROUNDS_MIN: u32 = 4;
-
-/// How a benchmark's time is divided into rounds and turns.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Pace {
-    cores: Cores,
-    turn_millis: u64,
-    /// The time on each side until both are restarted.
-    round_millis: u64,
-    /// Multiplies `--secs`.
-    weight: u32,
-}
-
-impl Pace {
-    fn of(id: &str) -> Pace {
-        let is_in = |groups: &[&str]| groups.iter().any(|group| id.starts_with(group));
-        if is_in(&["core/", "quorum/", "codec/", "kv/snapshot/"]) {
-            // One thread starts at once, and the shorter its turns, the less the machine changes.
-            Pace { cores: Cores::One, turn_millis: 4, round_millis: 100, weight: 1 }
-        } else if is_in(&["kv/commit/", "store/regions/"]) {
-            // These take seconds to start, and a round should last from one checkpoint to the next.
-            Pace { cores: Cores::All, turn_millis: 40, round_millis: 1600, weight: 4 }
-        } else {
-            Pace { cores: Cores::All, turn_millis: 20, round_millis: 250, weight: 1 }
-        }
-    }
-}
-
 /// The command line of `cargo compare`.
 #[derive(Debug, clap::Args)]
 pub struct CompareOptions {
     /// The commit to compare the working tree with, such as main or HEAD
     commit: String,
-    /// Regular expressions for criterion's ids, such as core/commit. If all begin with core or
-    /// quorum, only the core is built. The word sim compares the simulators instead [default: a
-    /// few benchmarks of the core, the log and the key-value store]
+    /// The word cost for exact, simulated costs, or sim for the service in lasting trouble. Otherwise,
+    /// regular expressions for criterion's ids, such as core/commit. Those that begin with core, quorum
+    /// or log/ build less [default: a few benchmarks of the core, the log and the key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
-    /// Seconds for each benchmark on each side, or four times as many for kv/commit and
-    /// store/regions. Four times the seconds at least halve an interval. With sim, the seconds
-    /// after which no further seeds start [default: 2, or no limit with sim]
+    /// Stop repeating the unclear benchmarks after this time, such as 90s or 30m
+    #[arg(long, value_parser = humantime::parse_duration, default_value = BUDGET, conflicts_with = "secs")]
+    budget: Duration,
+    /// Measure each benchmark for this many seconds on each side, whatever its verdict, or for four times
+    /// as many with kv/commit and store/regions. With sim, the seconds after which no further seeds start
     #[arg(long, value_parser = seconds, allow_negative_numbers = true)]
     secs: Option<Duration>,
     /// With sim, the number of seeds [default: 160, or no limit with --secs]
@@ -83,7 +55,7 @@ pub struct CompareOptions {
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Only build both sides, and print the paths of their programs
-    #[arg(long, conflicts_with_all = ["secs", "seeds", "first", "json"])]
+    #[arg(long, conflicts_with_all = ["budget", "secs", "seeds", "first", "json"])]
     no_run: bool,
     /// Use this build of the commit's benchmarks or simulator, instead of building it
     #[arg(long, value_name = "PROGRAM")]
@@ -91,6 +63,8 @@ pub struct CompareOptions {
     /// Use this build of the working tree's benchmarks or simulator, instead of building it
     #[arg(long, value_name = "PROGRAM")]
     new: Option<PathBuf>,
+    #[command(flatten)]
+    cost: CostOptions,
 }
 
 fn seconds(text: &str) -> Result<Duration, &'static str> {
@@ -98,22 +72,42 @@ fn seconds(text: &str) -> Result<Duration, &'static str> {
     secs.map(Duration::from_secs_f64).ok_or("expected 0.001 to 86400 seconds, without a unit")
 }
 
-/// Runs `cargo compare`. The exit code is 1 if anything is slower or worse, and 2 after an error.
+/// Runs `cargo compare`, with the options that were parsed from `given`. The exit code is 1 if anything
+/// is slower or worse, and 2 after an error.
 #[must_use]
-pub fn compare(options: &CompareOptions) -> ExitCode {
-    run(options).unwrap_or_else(|why| {
+pub fn compare(options: &CompareOptions, given: &ArgMatches) -> ExitCode {
+    run(options, given).unwrap_or_else(|why| {
         eprintln!("error: {why}");
         ExitCode::from(2)
     })
 }
 
-fn run(options: &CompareOptions) -> Result<ExitCode, String> {
-    // Builds take minutes, so each argument is checked as early as it can be.
+/// Fails if an option is wrong, or doesn't apply to this kind of comparison.
+fn check_options(options: &CompareOptions, given: &ArgMatches, scope: Scope) -> Result<(), String> {
     check_output("--json", options.json.as_deref())?;
-    let scope = Scope::of(&options.filters)?;
-    if scope != Scope::Simulator && options.seeds.or(options.first).is_some() {
+    check_program("--old", options.old.as_deref())?;
+    check_program("--new", options.new.as_deref())?;
+    if scope != Scope::Service && options.seeds.or(options.first).is_some() {
         return Err("--seeds and --first only apply to `cargo compare COMMIT sim`".to_owned());
     }
+    if scope.is_simulator() && given.value_source("budget") == Some(ValueSource::CommandLine) {
+        return Err("--budget only applies to benchmarks".to_owned());
+    }
+
+    match (scope, costs::arguments(given).first()) {
+        (Scope::Costs, _) if options.secs.is_some() => {
+            Err("--secs doesn't apply to `cargo compare COMMIT cost`".to_owned())
+        }
+        (Scope::Costs, _) => options.cost.cases().map(drop),
+        (_, Some(option)) => Err(format!("{option} only applies to `cargo compare COMMIT cost`")),
+        (_, None) => Ok(()),
+    }
+}
+
+fn run(options: &CompareOptions, given: &ArgMatches) -> Result<ExitCode, String> {
+    // Builds take minutes, so each argument is checked as early as it can be.
+    let scope = Scope::of(&options.filters)?;
+    check_options(options, given, scope)?;
     let checkout = Checkout::open()?;
     if let (Some(old), None) = (&options.old, &options.new)
         && let Ok(own) = checkout.working_tree_program().canonicalize()
@@ -121,12 +115,15 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
     {
         return Err(format!("the new build would replace {}; copy it first", old.display()));
     }
+    if !scope.is_simulator() && options.new.is_none() {
+        catalog::check(&checkout, &options.filters)?;
+    }
     let commit = match options.old {
         Some(_) => options.commit.clone(),
         None => checkout.resolve(&options.commit, scope)?,
     };
     let new = options.new.clone().map_or_else(|| checkout.build_working_tree(scope), Ok)?;
-    let ids = (scope != Scope::Simulator).then(|| select(&new, &options.filters)).transpose()?;
+    let ids = (!scope.is_simulator()).then(|| select(&new, &options.filters)).transpose()?;
     let old = options.old.clone().map_or_else(|| checkout.build_commit(&commit, scope), Ok)?;
     checkout.prune([&old, &new]);
     let ids = ids.map(|ids| shared_with(&old, &options.commit, ids)).transpose()?;
@@ -137,6 +134,7 @@ fn run(options: &CompareOptions) -> Result<ExitCode, String> {
 
     let outcome = match ids {
         Some(ids) => compare_benchmarks([&old, &new], ids, &commit, options)?,
+        None if scope == Scope::Costs => compare_costs([&old, &new], &commit, given)?,
         None => compare_simulators([&old, &new], &commit, options)?,
     };
     println!("{}", outcome.table);
@@ -169,6 +167,19 @@ fn compare_simulators(
     })
 }
 
+fn compare_costs(
+    programs: [&Path; 2],
+    commit: &str,
+    given: &ArgMatches,
+) -> Result<Outcome, String> {
+    let changes = costs::compare(programs, given)?;
+    Ok(Outcome {
+        table: changes.to_string(),
+        json: changes.json(commit),
+        is_regression: changes.is_any_worse(),
+    })
+}
+
 fn compare_benchmarks(
     programs: [&Path; 2],
     ids: Vec<String>,
@@ -176,16 +187,8 @@ fn compare_benchmarks(
     options: &CompareOptions,
 ) -> Result<Outcome, String> {
     warn_if_busy();
-    let time = options.secs.unwrap_or(DEFAULT_TIME);
-    let mut by_pace: BTreeMap<Pace, Vec<String>> = BTreeMap::new();
-    for id in ids {
-        by_pace.entry(Pace::of(&id)).or_default().push(id);
-    }
-    let mut measured = Vec::new();
-    for (pace, ids) in by_pace {
-        measured.extend(measure(programs, &ids, pace, time * pace.weight)?);
-    }
-    let changes = Changes::new(&measured)?;
+    let effort = options.secs.map_or(Effort::UpTo(options.budget), Effort::Each);
+    let changes = timings::compare(programs, ids, effort)?;
     Ok(Outcome {
         table: changes.table(&options.commit),
         json: changes.json(commit),
@@ -204,9 +207,7 @@ fn select(program: &Path, filters: &[String]) -> Result<Vec<String>, String> {
             matches = routine::ids(program, &filter.replace("mapped", "written"))?;
         }
         if matches.is_empty() {
-            return Err(format!(
-                "no benchmark matches {filter:?}; `cargo bench -p benches -- --list` has all ids"
-            ));
+            return Err(catalog::no_match(filter));
         }
         matches.retain(|id| !ids.contains(id));
         ids.extend(matches);
@@ -225,46 +226,4 @@ fn shared_with(program: &Path, commit: &str, ids: Vec<String>) -> Result<Vec<Str
         return Err(format!("{commit} has none of the selected benchmarks"));
     }
     Ok(shared)
-}
-
-/// Measures each benchmark for `time` on the old and on the new side.
-fn measure(
-    programs: [&Path; 2],
-    ids: &[String],
-    pace: Pace,
-    time: Duration,
-) -> Result<Vec<Measured>, String> {
-    let rounds = ((time.as_millis() as u64 / pace.round_millis) as u32).max(ROUNDS_MIN);
-    let turn = Duration::from_millis(pace.turn_millis);
-    let mut all: Vec<_> =
-        ids.iter().map(|id| Measured { id: id.clone(), rounds: Vec::new() }).collect();
-
-    eprintln!("measuring {}", ids.join(", "));
-    let mut warned = BTreeSet::new();
-    let start = Instant::now();
-    for round in 1..=rounds {
-        let commands = programs.map(|program| routine::side(program, ids, time / rounds, turn));
-        let printed = sides::round(commands.into(), pace.cores)?;
-        for (side, printed) in ["old", "new"].iter().zip(&printed) {
-            for warning in printed.lines().filter_map(|line| line.strip_prefix("warning: ")) {
-                if warned.insert((side, warning.to_owned())) {
-                    eprintln!("warning: on the {side} side: {warning}");
-                }
-            }
-        }
-
-        let mut old = routine::turns(&printed[0]);
-        let mut new = routine::turns(&printed[1]);
-        for Measured { id, rounds } in &mut all {
-            let (Some(old), Some(new)) = (old.remove(&id[..]), new.remove(&id[..])) else {
-                return Err(format!("{id} can't be compared; it must use `timed` or `self_timed`"));
-            };
-            rounds.push([old, new]);
-        }
-
-        let left = start.elapsed() / round * (rounds - round);
-        let end = if round < rounds && io::stderr().is_terminal() { '\r' } else { '\n' };
-        eprint!("  repetition {round} of {rounds}, {:4} s left{end}", left.as_secs());
-    }
-    Ok(all)
 }

@@ -2,10 +2,12 @@
 
 pub mod against;
 pub(crate) mod builds;
+mod catalog;
 pub mod cells;
 mod checkout;
 pub(crate) mod choices;
 pub mod compare;
+mod costs;
 pub(crate) mod cpu;
 pub mod delay;
 pub mod fresh;
@@ -22,6 +24,10 @@ mod rounds;
 pub(crate) mod routine;
 mod scope;
 pub mod scratch;
+#[allow(dead_code, reason = "`benches/peers` uses the rest")]
+pub(crate) mod server_loads;
+pub mod servers;
 pub mod sides;
 mod simulators;
+mod timings;
 pub(crate) mod turn;

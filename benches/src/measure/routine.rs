@@ -76,8 +76,12 @@ pub(super) fn ids(program: &Path, filter: &str) -> Result<Vec<String>, String> {
         return Err(format!("{} can't list its benchmarks:\n{messages}", program.display()));
     }
 
-    let list = String::from_utf8_lossy(&output.stdout);
-    Ok(list.lines().filter_map(|line| line.strip_suffix(": benchmark")).map(From::from).collect())
+    Ok(ids_in(&String::from_utf8_lossy(&output.stdout)))
+}
+
+/// Returns the ids in the output of criterion's `--list`.
+pub(super) fn ids_in(list: &str) -> Vec<String> {
+    list.lines().filter_map(|line| line.strip_suffix(": benchmark")).map(From::from).collect()
 }
 
 /// Returns a side that measures each of these benchmarks for `total`, in turns of `length`.

@@ -10,6 +10,9 @@ use std::{env, io, panic};
 /// This environment variable makes a process a side.
 pub(crate) const VARIABLE: &str = "BENCH_TURNS";
 
+/// With this value of [`VARIABLE`], each workload takes a single turn.
+pub(crate) const UNBROKEN: &str = "unbroken";
+
 pub(crate) const WANTS_TURN: &str = "turns: waiting";
 pub(crate) const DONE: &str = "turns: done";
 
@@ -27,7 +30,9 @@ pub(crate) fn take(total: Duration, length: Duration, mut work: impl FnMut(Durat
         return work(total);
     }
 
-    let turns = total.div_duration_f64(length).round().max(1.0) as u32;
+    let is_unbroken = env::var_os(VARIABLE).is_some_and(|value| value == UNBROKEN);
+    let turns =
+        if is_unbroken { 1 } else { total.div_duration_f64(length).round().max(1.0) as u32 };
     for _ in 0..turns {
         say_and_wait(WANTS_TURN);
         work(total / turns);

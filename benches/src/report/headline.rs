@@ -12,8 +12,8 @@ pub struct Row {
     pub id: String,
     /// The number of entries in an iteration.
     pub entries: u64,
-    /// The mean time of an iteration in nanoseconds, between the bounds of its 95 % confidence
-    /// interval.
+    /// The mean time of an iteration in nanoseconds, between that in the fastest sample and that in the
+    /// slowest. All samples are from one cluster, so they give no confidence interval for another one.
     pub nanos: [f64; 3],
     /// The lowest possible time of an iteration that waits for the disk.
     pub floor: Option<Duration>,
@@ -46,7 +46,7 @@ impl Row {
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut lines = vec![
-        "| benchmark | entries per second | mean time | 95 % confidence interval | floor | \
+        "| benchmark | entries per second | mean time | range of the samples | floor | \
          limit per second | CPU µs per write |"
             .into(),
         "|---|--:|--:|--:|--:|--:|--:|".to_owned(),
@@ -128,7 +128,7 @@ pub fn chart(rows: &[Row]) -> String {
     }
 
     svg.push(format!(
-        "<text x='16' y='{}'><tspan fill='#0969da'>● mean and its 95 % confidence interval</tspan>\
+        "<text x='16' y='{}'><tspan fill='#0969da'>● mean, and the range of the samples</tspan>\
          <tspan dx='24' fill='#bc4c00'>| the highest rate that the disk and the network allow</tspan></text>",
         bottom + 44.0
     ));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_has_the_unit_of_its_mean() {
+    fn a_range_has_the_unit_of_its_mean() {
         let table = table(&rows());
         let lines: Vec<&str> = table.lines().skip(2).collect();
         assert_eq!(lines[0], "| `core` | 10,000,000 | 100 ns | 98.0 to 1,000 ns | - | - | - |");

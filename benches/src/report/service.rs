@@ -250,7 +250,7 @@ impl Row {
     fn estimate(&mut self, risk: f64) {
         let shifted = |values: &Vec<f64>| values.iter().map(|it| it + self.figure.offset).collect();
         let [old, new]: [Vec<f64>; 2] = self.values.each_ref().map(shifted);
-        self.ratio = Ratio::with_risk(&new, &old, risk).map(|ratio| Ratio {
+        self.ratio = Ratio::mean_of(&new, &old, risk).map(|ratio| Ratio {
             interval: ratio.interval.filter(|_| old.len() >= SEEDS_MIN),
             ..ratio
         });
@@ -258,7 +258,7 @@ impl Row {
 
     fn verdict(&self) -> &'static str {
         // These are costs, so a ratio that would be a higher rate is worse.
-        match self.ratio.map_or(Verdict::Unclear, Ratio::verdict) {
+        match self.ratio.map_or(Verdict::Unclear, |ratio| ratio.verdict(0.05)) {
             Verdict::Faster => "worse",
             Verdict::Slower => "better",
             other => other.name(),

@@ -4,24 +4,38 @@
 //! More turns don't average that out. So each round starts new clusters, and counts as one sample.
 //! The output and the manual call it a *repetition*.
 //!
-//! A result is the geometric mean of the rounds' ratios, with Student's interval. That is widened for
-//! the number of ratios (Bonferroni), so that all intervals of a table hold together.
+//! A timing's result is the median of the rounds' ratios, which a stalled round hardly moves. Its
+//! interval lies between two of those ratios, as in the sign test. That only assumes that the rounds
+//! are independent: each is as likely to be above the true median as below it.
 
 use std::fmt;
 
 use distrs::StudentsT;
 
-/// The probability that all intervals of a table contain their true ratios.
+/// The probability that an interval contains its true ratio, or that all of a table do.
 pub(crate) const CONFIDENCE: f64 = 0.95;
 
-/// Two rates count as the same if their ratio is in this range.
-const SAME: std::ops::RangeInclusive<f64> = 0.95..=1.05;
+/// A smaller change is never called faster or slower, since the layout of the code can cause it.
+const CHANGE_MIN: f64 = 0.05;
+
+/// With [`Looks::AfterEachRound`], half of the risk is used up after this many rounds.
+const HALF_RISK_ROUNDS: f64 = 15.0;
+
+/// When a measurement looks at its intervals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Looks {
+    /// At its end, which doesn't depend on the results.
+    #[default]
+    Once,
+    /// It may end after any round. Each look is a chance to miss, so all of them share the risk.
+    AfterEachRound,
+}
 
 /// The ratio of two sides' figures.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ratio {
     pub(crate) estimate: f64,
-    /// A single round has none.
+    /// Too few rounds have none.
     pub(crate) interval: Option<[f64; 2]>,
 }
 
@@ -34,16 +48,59 @@ pub(crate) enum Verdict {
     Unclear,
 }
 
-impl Ratio {
-    /// Divides each round's figure in `over` by that in `under`, for a table with this many ratios.
-    /// Returns `None` unless there are figures, and all are positive.
-    pub(crate) fn of(over: &[f64], under: &[f64], ratios: usize) -> Option<Ratio> {
-        // The ratios of a table share the risk of a miss (Bonferroni).
-        Ratio::with_risk(over, under, (1.0 - CONFIDENCE) / ratios as f64)
+impl Looks {
+    /// Returns how many rounds an interval needs that may miss with the probability `risk`.
+    pub(crate) fn rounds_min(self, risk: f64) -> usize {
+        (1..).find(|&rounds| self.rank(rounds, risk) > 0).expect("the chance of a miss tends to 0")
     }
 
-    /// Like [`Ratio::of`], with an interval that misses the true ratio with the probability `risk`.
-    pub(crate) fn with_risk(over: &[f64], under: &[f64], risk: f64) -> Option<Ratio> {
+    /// Returns the highest `k` for which the interval may reach from the `k`th lowest ratio to the
+    /// `k`th highest. That misses if fewer than `k` rounds are on one side of the true median.
+    fn rank(self, rounds: usize, risk: f64) -> usize {
+        // The probability that this many rounds are below it, and that no earlier look has missed.
+        let mut below = vec![1.0_f64];
+        let (mut rank, mut missed) = (0, 0.0);
+        for round in 1..=rounds {
+            below.push(0.0);
+            (1..=round)
+                .rev()
+                .for_each(|count| below[count] = below[count].midpoint(below[count - 1]));
+            below[0] /= 2.0;
+
+            let allowed = match self {
+                Looks::Once if round < rounds => 0.0,
+                Looks::Once => risk,
+                Looks::AfterEachRound => risk * round as f64 / (round as f64 + HALF_RISK_ROUNDS),
+            };
+            // Both ends are equally likely.
+            while allowed > 0.0 && missed + 2.0 * below[rank] <= allowed {
+                missed += 2.0 * below[rank];
+                (below[rank], below[round - rank]) = (0.0, 0.0);
+                rank += 1;
+            }
+        }
+        rank
+    }
+}
+
+impl Ratio {
+    /// Divides each round's figure in `over` by that in `under`, and returns the median, with an
+    /// interval that misses with the probability `risk` at most. Returns `None` unless there are
+    /// figures, and all are positive.
+    pub(crate) fn median_of(over: &[f64], under: &[f64], risk: f64, looks: Looks) -> Option<Ratio> {
+        let logs: Vec<f64> = over.iter().zip(under).map(|(a, b)| (a / b).ln()).collect();
+        if logs.is_empty() || !logs.iter().all(|log| log.is_finite()) {
+            return None;
+        }
+
+        let (logs, rank) = (sorted(&logs), looks.rank(logs.len(), risk));
+        let interval = (rank > 0).then(|| [logs[rank - 1].exp(), logs[logs.len() - rank].exp()]);
+        Some(Ratio { estimate: median(&logs).exp(), interval })
+    }
+
+    /// Like [`Ratio::median_of`], but returns the geometric mean with Student's interval. That suits the
+    /// seeds of a simulation, where an extreme value is no accident of the machine.
+    pub(crate) fn mean_of(over: &[f64], under: &[f64], risk: f64) -> Option<Ratio> {
         // As logarithms, twice and half as fast cancel out.
         let logs: Vec<f64> = over.iter().zip(under).map(|(a, b)| (a / b).ln()).collect();
         let rounds = logs.len() as f64;
@@ -52,7 +109,6 @@ impl Ratio {
             return None;
         }
 
-        // Student's interval.
         let interval = (logs.len() > 1).then(|| {
             let squares: f64 = logs.iter().map(|log| (log - mean).powi(2)).sum();
             let standard_error = (squares / (rounds - 1.0) / rounds).sqrt();
@@ -62,13 +118,17 @@ impl Ratio {
         Some(Ratio { estimate: mean.exp(), interval })
     }
 
-    pub(crate) fn verdict(self) -> Verdict {
-        match self.interval {
-            Some([low, high]) if SAME.contains(&low) && SAME.contains(&high) => Verdict::Same,
-            _ if SAME.contains(&self.estimate) => Verdict::Unclear,
-            Some([low, _]) if low > 1.0 => Verdict::Faster,
-            Some([_, high]) if high < 1.0 => Verdict::Slower,
-            _ => Verdict::Unclear,
+    /// Returns `Same` if the interval rules out a change by more than the share `within`.
+    pub(crate) fn verdict(self, within: f64) -> Verdict {
+        let Some([low, high]) = self.interval else { return Verdict::Unclear };
+        if self.estimate > 1.0 + CHANGE_MIN && low > 1.0 {
+            Verdict::Faster
+        } else if self.estimate < 1.0 - CHANGE_MIN && high < 1.0 {
+            Verdict::Slower
+        } else if 1.0 - within <= low && high <= 1.0 + within {
+            Verdict::Same
+        } else {
+            Verdict::Unclear
         }
     }
 }
@@ -93,10 +153,6 @@ impl Verdict {
     }
 }
 
-pub(crate) fn geometric_mean(values: &[f64]) -> f64 {
-    (values.iter().map(|value| value.ln()).sum::<f64>() / values.len() as f64).exp()
-}
-
 pub(crate) fn sorted(values: &[f64]) -> Vec<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -117,66 +173,103 @@ pub(crate) fn median(values: &[f64]) -> f64 {
 mod tests {
     use super::*;
 
-    /// Compares ten rounds on a machine whose speed varies threefold. Each cluster is also off by
-    /// up to `spread`.
-    fn simulate(truth: f64, spread: f64, ratios: usize, rng: &mut fastrand::Rng) -> Ratio {
-        let machine = [(); 10].map(|()| 1.0 + 2.0 * rng.f64());
-        let mut side =
-            |rate| machine.map(|it| rate * it * (1.0 + spread * (rng.f64() - rng.f64())));
-        Ratio::of(&side(truth), &side(1.0), ratios).unwrap()
-    }
-
-    #[test]
-    fn one_table_in_twenty_has_a_miss_whatever_its_size() {
-        let mut rng = fastrand::Rng::with_seed(1);
-        for ratios in [1, 7, 20] {
-            let mut misses = |_| {
-                let [low, high] = simulate(1.0, 0.2, ratios, &mut rng).interval.unwrap();
-                low > 1.0 || high < 1.0
+    /// The figures of two sides whose true ratio is `truth`. The machine's speed varies threefold,
+    /// each cluster is off by up to `spread`, and one in twenty stalls for most of its round.
+    fn simulate(truth: f64, spread: f64, rounds: usize, rng: &mut fastrand::Rng) -> [Vec<f64>; 2] {
+        let machine: Vec<f64> = (0..rounds).map(|_| 1.0 + 2.0 * rng.f64()).collect();
+        [truth, 1.0].map(|rate| {
+            let figure = |speed: &f64| {
+                let stall = if rng.u8(..20) == 0 { 2.0 + 18.0 * rng.f64() } else { 1.0 };
+                rate * speed * (1.0 + spread * (rng.f64() - rng.f64())) / stall
             };
-            let tables = (0..1000).filter(|_| (0..ratios).any(&mut misses)).count();
-            assert!((30..=70).contains(&tables), "{tables} of 1000 with {ratios} ratios");
+            machine.iter().map(figure).collect()
+        })
+    }
+
+    fn misses(ratio: Option<Ratio>, truth: f64) -> bool {
+        ratio.unwrap().interval.is_some_and(|[low, high]| truth < low || high < truth)
+    }
+
+    #[test]
+    fn the_ranks_of_a_single_look_are_those_of_the_sign_test() {
+        let ranks = [5, 6, 8, 9, 12, 20, 50, 100].map(|rounds| Looks::Once.rank(rounds, 0.05));
+        assert_eq!(ranks, [0, 1, 1, 2, 3, 6, 18, 40]);
+        assert_eq!([0.05, 0.01].map(|risk| Looks::Once.rounds_min(risk)), [6, 8]);
+    }
+
+    #[test]
+    fn an_interval_holds_the_truth_as_often_as_it_claims_despite_stalls() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        // For these numbers of rounds, the sign test misses in 3.1, 4.9 and 4.9 % of all cases.
+        for (rounds, expected) in [(6, 95..155), (17, 160..235), (44, 160..235)] {
+            let miss = |_: &u32| {
+                let [over, under] = simulate(0.8, 0.2, rounds, &mut rng);
+                misses(Ratio::median_of(&over, &under, 0.05, Looks::Once), 0.8)
+            };
+            let missed = (0..4000).filter(miss).count();
+            assert!(expected.contains(&missed), "{missed} of 4000 with {rounds} rounds");
         }
     }
 
     #[test]
-    fn a_change_is_found_although_the_machine_varies_more() {
-        let mut rng = fastrand::Rng::with_seed(2);
-        for (truth, spread, verdict) in [
-            (1.0, 0.03, Verdict::Same),
-            (0.9, 0.05, Verdict::Slower),
-            (0.8, 0.2, Verdict::Slower),
-            (1.25, 0.2, Verdict::Faster),
-            (1.0, 0.4, Verdict::Unclear),
-        ] {
-            let right =
-                (0..100).filter(|_| simulate(truth, spread, 7, &mut rng).verdict() == verdict);
-            assert!(right.count() >= 90, "{truth} ± {spread}");
-        }
+    fn looking_after_each_round_only_keeps_the_risk_if_the_intervals_allow_for_it() {
+        let missed_ever = |looks, risk| {
+            let mut rng = fastrand::Rng::with_seed(2);
+            let miss = |_: &u32| {
+                let [over, under] = simulate(1.0, 0.2, 45, &mut rng);
+                (1..=45).any(|end| misses(Ratio::median_of(&over[..end], &under, risk, looks), 1.0))
+            };
+            (0..1000).filter(miss).count()
+        };
+        // Three quarters of the risk are used up by then.
+        assert!((20..=50).contains(&missed_ever(Looks::AfterEachRound, 0.05)));
+        assert!(missed_ever(Looks::Once, 0.05) > 100);
+    }
+
+    #[test]
+    fn one_stall_does_not_move_a_ratio() {
+        let mut over = vec![9.0; 9];
+        over[3] = 0.1;
+        let ratio = Ratio::median_of(&over, &[6.0; 9], 0.05, Looks::Once).unwrap();
+        assert_eq!(ratio.to_string(), "1.50 (1.50 to 1.50)");
+    }
+
+    #[test]
+    fn the_interval_of_a_mean_misses_as_often_as_its_risk_says() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let miss = |_: &u32| {
+            let mut side = || [(); 10].map(|()| 1.0 + 0.2 * (rng.f64() - rng.f64()));
+            misses(Ratio::mean_of(&side(), &side(), 0.05), 1.0)
+        };
+        let missed = (0..1000).filter(miss).count();
+        assert!((30..=70).contains(&missed), "{missed} of 1000");
     }
 
     #[test]
     fn a_verdict_needs_both_size_and_certainty() {
-        for (low, estimate, high, verdict) in [
-            (0.95, 1.0, 1.05, "same"),
-            (1.01, 1.02, 1.03, "same"),
-            (0.94, 0.96, 0.98, "unclear"),
-            (1.02, 1.05, 1.08, "unclear"),
-            (0.64, 0.8, 1.0, "unclear"),
-            (1.0, 1.2, 1.44, "unclear"),
-            (0.89, 0.94, 0.99, "slower"),
-            (1.01, 1.06, 1.11, "faster"),
+        for (low, estimate, high, within, verdict) in [
+            (0.95, 1.0, 1.05, 0.05, "same"),
+            (1.01, 1.02, 1.03, 0.05, "same"),
+            (0.94, 0.96, 0.98, 0.05, "unclear"),
+            (0.94, 0.96, 0.98, 0.1, "same"),
+            (1.02, 1.05, 1.08, 0.05, "unclear"),
+            (0.99, 1.06, 1.11, 0.1, "unclear"),
+            (0.64, 0.8, 1.0, 0.1, "unclear"),
+            (1.0, 1.2, 1.44, 0.1, "unclear"),
+            (0.91, 0.94, 0.99, 0.1, "slower"),
+            (1.01, 1.06, 1.11, 0.1, "faster"),
         ] {
             let ratio = Ratio { estimate, interval: Some([low, high]) };
-            assert_eq!(ratio.verdict().name(), verdict, "{ratio}");
+            assert_eq!(ratio.verdict(within).name(), verdict, "{ratio}");
         }
     }
 
     #[test]
     fn too_little_data_decides_nothing() {
-        assert_eq!(Ratio::of(&[1.0], &[2.0], 1).unwrap().verdict(), Verdict::Unclear);
-        assert!(Ratio::of(&[], &[], 1).is_none());
-        assert!(Ratio::of(&[1.0, 1.0], &[1.0, 0.0], 1).is_none());
+        let ratio = |over: &[f64], under: &[f64]| Ratio::median_of(over, under, 0.05, Looks::Once);
+        assert_eq!(ratio(&[1.0; 5], &[2.0; 5]).unwrap().verdict(0.1), Verdict::Unclear);
+        assert!(ratio(&[], &[]).is_none());
+        assert!(ratio(&[1.0, 1.0], &[1.0, 0.0]).is_none());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::statistics::{Ratio, median, sorted};
+use super::statistics::{CONFIDENCE, Looks, Ratio, median, sorted};
 use super::text::{in_words, markdown, rounded, split_number};
 
 /// The variants of other implementations.
@@ -42,6 +42,9 @@ const FLOOR: &str = "floor";
 /// The highest possible rate, likewise.
 const LIMIT: &str = "limit";
 
+/// An interval is narrow enough if its high end is at most this many times its low end.
+const SPAN_MAX: f64 = 1.3;
+
 /// The writes per second and the median latency in ms, by the size of the load.
 pub(super) type Curve = BTreeMap<usize, (f64, f64)>;
 
@@ -61,6 +64,7 @@ const METRICS: [(&str, &str, f64); 7] = [
 pub(crate) struct Results {
     /// What the tables and the chart must say about the conditions.
     pub(crate) caveat: Option<&'static str>,
+    pub(crate) looks: Looks,
     /// In the order of their measurement.
     cells: Vec<String>,
     /// By cell and metric, and then by subject. Each list is in the order of the rounds.
@@ -71,11 +75,7 @@ impl Results {
     /// Adds lines with a name, metric, value and unit, separated by tabs.
     pub(crate) fn add(&mut self, text: &str) {
         for line in text.lines() {
-            let [name, metric, value, _] = line.split('\t').collect::<Vec<_>>()[..] else {
-                continue;
-            };
-            let [_, subject, cell] = name.splitn(3, '/').collect::<Vec<_>>()[..] else { continue };
-            let Ok(value) = value.parse() else { continue };
+            let Some((_, [subject, cell, metric], value)) = figure_in(line) else { continue };
             let metric = if metric.ends_with("_per_s") { RATE } else { metric };
 
             if !self.cells.iter().any(|known| known == cell) {
@@ -97,21 +97,34 @@ impl Results {
         missed
     }
 
+    /// Returns whether any ratio of a cell needs further rounds.
+    pub(crate) fn is_wide(&self, cell: &str, ours: &[&str], peer: &str) -> bool {
+        METRICS.iter().any(|(metric, ..)| {
+            let theirs = self.best(cell, metric, peer).map_or(&[][..], |(_, values)| values);
+            let compared = self.compare(cell, metric, ours, theirs).into_iter();
+            let mut ratios = compared.filter_map(|(_, ratio)| ratio);
+            ratios.any(|ratio| ratio.interval.is_none_or(|[low, high]| high > SPAN_MAX * low))
+        })
+    }
+
     /// Forgets a subject, so that it can't count as a variant of another.
     pub(crate) fn remove(&mut self, subject: &str) {
         self.values.values_mut().for_each(|subjects| _ = subjects.remove(subject));
     }
 
-    /// Compares each of our subjects with the best subject whose name starts with `peer`. Fails if
-    /// they have no cell in common.
+    /// Compares each of our subjects that has results with the best subject whose name starts with
+    /// `peer`. Fails if they have no cell in common.
     pub(crate) fn tables(&self, ours: &[&str], peer: &str) -> Result<String, String> {
+        let has_results = |own: &&str| self.values.values().any(|it| it.contains_key(*own));
+        let ours: Vec<_> = ours.iter().copied().filter(has_results).collect();
         let has = |wanted| self.values.keys().any(|(_, metric)| metric == wanted);
         let mut variants = BTreeSet::new();
         let mut text = String::new();
         for (metric, title, divisor) in METRICS {
             let has_floor = has(FLOOR) && [RATE, "p50", "p99"].contains(&metric);
             let has_limit = has(LIMIT) && metric == RATE;
-            let slowdown = |cell: &str| self.slowdown(cell, ours[0]).filter(|_| metric == "p50");
+            let slowdown =
+                |cell: &str| self.slowdown(cell, ours.first()?).filter(|_| metric == "p50");
             let has_slowdown = self.cells.iter().any(|cell| slowdown(cell).is_some());
 
             let mut header = vec![title.to_owned()];
@@ -125,13 +138,16 @@ impl Results {
             for cell in &self.cells {
                 let best = self.best(cell, metric, peer);
                 let theirs = best.map_or(&[][..], |(_, values)| values);
-                let Some(compared) = self.compare(cell, metric, ours, theirs) else { continue };
+                let compared = self.compare(cell, metric, &ours, theirs);
+                if compared.iter().all(|(own, _)| own.is_empty()) {
+                    continue;
+                }
                 variants.extend(best.map(|(variant, _)| variant));
 
                 let mut row = vec![self.label(cell)];
                 row.extend(has_floor.then(|| rounded(self.pooled(cell, FLOOR) / 1e3)));
                 row.extend(has_limit.then(|| rounded(self.pooled(cell, LIMIT))));
-                row.push(best.map_or("-".to_owned(), |_| with_spread(theirs, divisor)));
+                row.push(with_spread(theirs, divisor));
                 row.push(best.map_or("-", |(variant, _)| short_name(variant, peer)).to_owned());
                 for (own, ratio) in compared {
                     row.push(with_spread(own, divisor));
@@ -149,11 +165,19 @@ impl Results {
         }
 
         text += "Each figure is the median of the repetitions, ± half their interquartile range.\n\
-                 A ratio above 1 means that raftkv is better, also for times. It is the geometric \
-                 mean over the repetitions.\nWith a confidence of 95 %, all ratios of a table are \
-                 within their brackets; more --rounds narrow them.\n\
-                 Each row has the other side's best variant, and \
-                 benches/peers/src has all settings.";
+                 A ratio above 1 means that raftkv is better, also for times. It is the median of the \
+                 repetitions' ratios.\nEach is within its brackets with a confidence of 95 %, which \
+                 takes at least 6 repetitions.\n";
+        if self.cells.iter().any(|cell| self.is_wide(cell, &ours, peer)) {
+            text += match self.looks {
+                Looks::Once => "Leave out --rounds to go on until the brackets are narrow.\n",
+                Looks::AfterEachRound => {
+                    "The time ran out before all were narrow; raise --budget.\n"
+                }
+            };
+        }
+        text +=
+            "Each row has the other side's best variant, and benches/peers/src has all settings.";
         for (name, what) in VARIANTS.iter().filter(|(name, _)| variants.contains(name)) {
             // Writing to a string always works.
             let _ = write!(text, "\n- {}: {what}", short_name(name, peer));
@@ -210,12 +234,12 @@ impl Results {
         metric: &str,
         ours: &[&str],
         theirs: &[f64],
-    ) -> Option<Vec<(&[f64], Option<Ratio>)>> {
-        let subjects = self.subjects(cell, metric)?;
+    ) -> Vec<(&[f64], Option<Ratio>)> {
         let compare = |own: &&str| {
-            let values = &subjects.get(*own)?[..];
+            let values = self.subjects(cell, metric).and_then(|subjects| subjects.get(*own));
+            let values = values.map_or(&[][..], Vec::as_slice);
             let (over, under) = if metric == RATE { (values, theirs) } else { (theirs, values) };
-            Some((values, Ratio::of(over, under, self.cells.len() * ours.len())))
+            (values, Ratio::median_of(over, under, 1.0 - CONFIDENCE, self.looks))
         };
         ours.iter().map(compare).collect()
     }
@@ -238,6 +262,18 @@ impl Results {
     }
 }
 
+/// Returns the whole name of a line's figure, its subject, its cell and its metric, and its value.
+fn figure_in(line: &str) -> Option<(&str, [&str; 3], f64)> {
+    let [name, metric, value, _] = line.split('\t').collect::<Vec<_>>()[..] else { return None };
+    let [_, subject, cell] = name.splitn(3, '/').collect::<Vec<_>>()[..] else { return None };
+    Some((name, [subject, cell, metric], value.parse().ok()?))
+}
+
+/// Returns the cells that a side has printed, by their whole names.
+pub(crate) fn cells_in(text: &str) -> BTreeMap<&str, &str> {
+    text.lines().filter_map(figure_in).map(|(name, [_, cell, _], _)| (name, cell)).collect()
+}
+
 /// Returns the `c64` of `n3/p256/c64/rtt5`.
 fn load_of(cell: &str) -> Option<&str> {
     cell.split('/').nth(2)
@@ -255,6 +291,10 @@ fn short_name<'a>(variant: &'a str, peer: &str) -> &'a str {
 
 /// Returns the median with half the interquartile range, which a single stalled round doesn't move.
 fn with_spread(values: &[f64], divisor: f64) -> String {
+    if values.is_empty() {
+        return "-".to_owned();
+    }
+
     let sorted = sorted(values);
     let middle = median(values);
     let figure = rounded(middle / divisor);
@@ -308,25 +348,41 @@ mod tests {
     #[test]
     fn a_ratio_pairs_the_figures_of_each_round() {
         let mut results = Results::default();
-        for (ours, theirs) in [(100, 110), (110, 100), (100, 100)] {
+        for (ours, theirs) in [(10, 11), (110, 100), (3, 3), (50, 50), (7, 7), (900, 900)] {
+            assert!(results.cells.is_empty() || results.is_wide("c1", &["a"], "x"));
             results.add(&format!("s/a/c1\tops_per_s\t{ours}\t-\ns/x/c1\tops_per_s\t{theirs}\t-"));
         }
         let tables = results.tables(&["a"], "x").unwrap();
-        assert!(tables.contains("| 1.00 (0.79 to 1.27) |"), "{tables}");
+        assert!(tables.contains("| 1.00 (0.91 to 1.10) |"), "{tables}");
+        assert!(!results.is_wide("c1", &["a"], "x") && !tables.contains("--rounds"));
+
+        // Any metric keeps a cell open.
+        for theirs in [10, 10, 10, 10, 10, 14] {
+            results.add(&format!("s/a/c1\tp99\t10\t-\ns/x/c1\tp99\t{theirs}\t-"));
+        }
+        assert!(results.is_wide("c1", &["a"], "x"));
+    }
+
+    #[test]
+    fn a_subject_without_results_gets_no_column() {
+        let mut results = Results::default();
+        results.add("s/a/c1\tops_per_s\t2\t-\ns/x/c1\tops_per_s\t1\t-");
+        let rows = rows(&results.tables(&["a", "b"], "x").unwrap());
+        assert_eq!(rows[1], "| 1 in flight | 1.00 | plain | 2.00 | 2.00 |");
     }
 
     #[test]
     fn a_row_has_its_floor_and_spreads() {
         let mut results = Results::default();
         for cell in ["n3/p1/c512", "n3/p1/c64/rtt5"] {
-            for p50 in [6600, 90_000, 6000, 5400, 5300] {
+            for p50 in [6600, 90_000, 6000, 5400, 5300, 6000, 6000, 5400, 6600] {
                 results
                     .add(&format!("e2e/a/{cell}\tp50\t{p50}\tus\ne2e/a/{cell}\tfloor\t5100\tus"));
                 results.add(&format!("e2e/b/{cell}\tp50\t18000\tus\ne2e/x/{cell}\tp50\t9000\tus"));
             }
         }
 
-        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 0.90 (0.08 to 9.61) | \
+        let figures = "5.10 | 9.00 ±0 % | plain | 6.00 ±10 % | 1.50 (1.36 to 1.67) | \
             18.0 ±0 % | 0.50 (0.50 to 0.50) |";
         let expected = [
             "| median latency in ms | floor in ms | x | variant | a | ratio | b | ratio |",

@@ -11,7 +11,7 @@ use crate::workloads::cluster::{CoreCluster, Propose, fast_config};
 const WARM_UP: usize = 4096;
 
 /// Measures three nodes with all payload and batch sizes, and five nodes with a single combination.
-pub fn run(options: &FigureOptions) {
+pub fn run(options: &FigureOptions) -> Result<(), String> {
     let time = options.time(0.3);
     let mut cells = Vec::new();
     for propose in [Propose::Each, Propose::Many] {
@@ -24,7 +24,7 @@ pub fn run(options: &FigureOptions) {
             cells.push(cell(propose, 5, 256, 64, time));
         }
     }
-    cells::run(cells, options.rounds(7), options);
+    cells::run(cells, options.rounds(7), options)
 }
 
 fn cell(propose: Propose, nodes: usize, payload: usize, batch: usize, time: Duration) -> Cell {

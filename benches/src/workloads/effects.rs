@@ -28,14 +28,19 @@ pub fn used_options(subcommand: &str, options: &FigureOptions) -> Vec<&'static s
 
     let has_peer = options.against.is_some() || options.chart.is_some();
     let sometimes = match subcommand {
-        "core" => vec![(has_peer, "peers"), (!has_peer, "no-range")],
+        "core" => vec![(has_peer, "peers budget unbroken"), (!has_peer, "no-range")],
         "e2e" => vec![
             (has_peer, "peers"),
+            (has_peer || options.baseline.is_some(), "budget unbroken"),
             (!has_peer && options.baseline.is_none(), "no-range pass"),
             (options.against == Some(OtherRaft::Openraft), "synced"),
             (options.disk.contains(&Disks::Shared), "dir"),
         ],
-        "servers" => vec![(options.against.is_some(), "etcd"), (!options.rate.is_empty(), "chart")],
+        "servers" => vec![
+            (options.against.is_some(), "etcd"),
+            (!options.rate.is_empty(), "chart"),
+            (options.rate.is_empty() && !options.outages, "budget unbroken"),
+        ],
         "stages" => vec![(options.disk.contains(&Disks::Shared), "dir")],
         #[cfg(feature = "store")]
         "regions" => crate::workloads::store::regions::options_by_part(options),

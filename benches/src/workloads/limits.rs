@@ -5,7 +5,7 @@ use std::fs;
 use raft::NodeId;
 
 use crate::measure::medium::warn_if_in_memory;
-use crate::measure::options::FigureOptions;
+use crate::measure::options::{FigureOptions, check_program};
 use crate::measure::rig::disks::scratch_name;
 use crate::workloads::cluster::{COMPACT_EVERY, fast_config};
 use crate::workloads::effects::used_options;
@@ -38,6 +38,10 @@ pub fn check_limits(subcommand: &str, options: &FigureOptions) -> Result<(), Str
         options.check_secs()?;
     }
     check_sizes(subcommand, options)?;
+    let FigureOptions { peers, program, baseline, .. } = options;
+    for (name, program) in [("peers", peers), ("program", program), ("baseline", baseline)] {
+        check_program(&format!("--{name}"), program.as_deref().filter(|_| used.contains(&name)))?;
+    }
 
     if used.contains(&"dir") {
         let (dir, probe) = (&options.dir, options.dir.join(scratch_name()));
@@ -84,9 +88,7 @@ fn check_sizes(subcommand: &str, options: &FigureOptions) -> Result<(), String> 
             let writes = largest(options.clients(&[256]));
             check_store(payload, kv_db::command::VALUE_BYTES_MAX, writes, "--clients")?;
 
-            // `servers` has a default of its own.
-            let has_keys = std::env::args().any(|argument| argument.starts_with("--keys"));
-            let keys = if has_keys { options.keys } else { 10_000 };
+            let keys = options.given_keys().unwrap_or(crate::measure::server_loads::KEYS);
             check_memory("--payload or --keys", 3 * keys * (payload + 64))
         }
         #[cfg(feature = "store")]

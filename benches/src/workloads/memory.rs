@@ -16,7 +16,7 @@ pub fn run(options: &FigureOptions) -> Result<(), String> {
     let nodes = options.nodes(10_000);
     if options.only.as_deref().is_some_and(|it| !["raftkv/follower", "raftkv/leader"].contains(&it))
     {
-        eprintln!("warning: --only matches nothing; use raftkv/follower or raftkv/leader");
+        return Err("--only matches nothing; use raftkv/follower or raftkv/leader".to_owned());
     }
     let measured = ["follower", "leader"].iter().all(|kind| {
         let label = format!("raftkv/{kind}");

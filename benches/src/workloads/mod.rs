@@ -5,5 +5,5 @@ pub mod core;
 pub mod effects;
 pub mod limits;
 pub mod memory;
-#[cfg(feature = "store")]
+#[cfg(feature = "log")]
 pub mod store;

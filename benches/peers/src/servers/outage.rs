@@ -10,11 +10,12 @@ use tokio::runtime::Runtime;
 
 use super::steady::send_at_rate;
 use super::{clients, fill, wait_for_checkpoints, Asked, Kind, Requests, Servers, System, KEYS};
+use crate::server_loads::OUTAGES;
 use crate::util::{cell, fig, noise, Cell, Figure, Opts};
 
 /// The ways in which the leader fails, and their signals.
 const FAULTS: [(&str, i32); 3] =
-    [("killed", libc::SIGKILL), ("frozen", libc::SIGSTOP), ("stopped", libc::SIGTERM)];
+    [(OUTAGES[0], libc::SIGKILL), (OUTAGES[1], libc::SIGSTOP), (OUTAGES[2], libc::SIGTERM)];
 
 /// Writes per second, so a gap is at least 5 ms.
 const RATE: usize = 200;
@@ -32,7 +33,7 @@ struct Replies {
 pub(super) fn cells(
     opts: &Opts,
     runtime: &Rc<Runtime>,
-    (system, name): (System, &str),
+    (system, name): (System, &'static str),
     program: &str,
 ) -> [Cell; FAULTS.len()] {
     let (keys, time) = (opts.num("keys", KEYS).max(1), opts.secs(3.0));
@@ -43,10 +44,12 @@ pub(super) fn cells(
         let (runtime, value) = (runtime.clone(), value.clone());
         let (program, dir) = (PathBuf::from(program), opts.dir());
         cell(format!("servers/{name}/{fault}"), move || {
-            let servers = Servers::start(system, &program, &[], &dir);
+            let servers = Servers::start((system, name), &program, &[], &dir);
             let servers = servers.unwrap_or_else(|why| panic!("{why}"));
-            let leader = servers.at_leader(&runtime, async |leader| {
-                fill(clients(system, leader, 8, 1).await, keys, &value).await;
+            let leader = servers.at_leader(&runtime, |leader| {
+                runtime.block_on(async {
+                    fill(clients(system, leader, 8, 1).await, keys, &value).await
+                });
                 wait_for_checkpoints();
                 leader.to_owned()
             });

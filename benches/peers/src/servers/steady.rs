@@ -14,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use super::{measure, name_of, Asked, Client, Requests, Servers};
@@ -58,18 +59,20 @@ impl Timeline {
 
 /// Sends `rate` writes per second for at least `time`. Returns a line for each second, and the figures
 /// of the whole run.
-pub(super) async fn run(
-    servers: &Servers,
-    clients: Vec<Client>,
+pub(super) fn run(
+    (servers, runtime): (&Servers, &Runtime),
+    mut clients: Vec<Client>,
     requests: Requests,
     rate: usize,
     value: Bytes,
     time: Duration,
 ) -> (String, Vec<Figure>) {
     let (mut lines, mut checkpoints, mut unsent, mut planned) = (Vec::new(), 0, 0, 0);
-    let latencies = async {
+    // This is never a side, so it has a single turn.
+    let latencies = |time| {
+        let load = load(servers, std::mem::take(&mut clients), requests, rate, value.clone(), time);
         let seconds;
-        (seconds, checkpoints) = load(servers, clients, requests, rate, value, time).await;
+        (seconds, checkpoints) = runtime.block_on(load);
 
         let mut all = Lat::default();
         for mut second in seconds.into_iter().filter(|it| it.latencies.count() > 0) {
@@ -84,7 +87,7 @@ pub(super) async fn run(
         all
     };
 
-    let mut figures = measure(servers, latencies).await;
+    let mut figures = measure(servers, time, latencies);
     let sent_share = (planned - unsent) as f64 / planned as f64;
     for figure in &mut figures {
         match figure.metric {

@@ -188,11 +188,15 @@ impl Running {
         };
         site.audit(&[settling]);
 
-        // One unbroken turn, so that a side pays for its timed chores and for its work in the background.
-        let (runs, cpu, device) = turn::alone(|| {
-            let (device_before, cpu_before) = ((plan.device_bytes)(), (plan.cpu_time)());
-            let run = cluster.serve(client(plan.time), payload);
-            ([run], (plan.cpu_time)() - cpu_before, (plan.device_bytes)() - device_before)
+        let (mut runs, mut device) = (Vec::new(), 0);
+        let (mut cpu_before, mut cpu) = (None, Duration::ZERO);
+        turn::take(plan.time, turn_length(load, site, payload.len()), |time| {
+            // What other threads do after a turn counts for the next one.
+            let cpu_before = *cpu_before.get_or_insert_with(plan.cpu_time);
+            let device_before = (plan.device_bytes)();
+            runs.push(cluster.serve(client(time), payload));
+            device += (plan.device_bytes)() - device_before;
+            cpu = (plan.cpu_time)() - cpu_before;
         });
         let syncs = site.audit(&runs);
 
@@ -207,6 +211,17 @@ impl Running {
         }
         readings
     }
+}
+
+/// Returns how long a side runs a load before the next one does. It is the same for all sides.
+fn turn_length(load: Load, site: &Site, payload_bytes: usize) -> Duration {
+    // A backlog would drain between two turns.
+    let Load::InFlight(writes) = load else { return Duration::MAX };
+
+    // Filling and draining the window must be a small part of a turn.
+    let work = Duration::from_nanos((writes * (1000 + 4 * payload_bytes)) as u64);
+    let sync = site.model.as_ref().map_or(Duration::ZERO, |model| model.sync);
+    (20 * (site.round_trip.duration() + sync + work)).max(Duration::from_millis(50))
 }
 
 /// Writes 32 MiB, and goes on until each log of `reused` has taken more bytes than its files have.

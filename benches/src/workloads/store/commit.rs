@@ -1,56 +1,23 @@
-//! Our stores on a choice of disks, with their limits: for `figures e2e` and for criterion.
+//! Our stores on a choice of disks, with their limits, for criterion.
 
 use std::path::Path;
 use std::time::Duration;
 
-use kv_db::machine::CheckpointOptions;
-use kv_db::node::directory_opener;
 use raftstore::StoreId;
-use raftstore::disk::WriteRoute;
+use raftstore::disk::{WriteRoute, directory_opener};
 use raftstore::store::StoreConfig;
 
 use crate::measure::cpu::cpu_time;
 use crate::measure::delay::Followers;
 use crate::measure::rig::client::{Client, Load};
 use crate::measure::rig::disks::{Disks, Site};
-use crate::measure::rig::reading::{Reading, micros};
 use crate::measure::rig::{Cluster, warm_up};
 use crate::measure::turn;
 use crate::report::cost::Cost;
 use crate::workloads::store::floor::Limits;
+#[cfg(feature = "store")]
 use crate::workloads::store::key_value::KvStores;
-use crate::workloads::store::replicated_log::{OpenDisk, Stores};
-
-/// Running stores, and the limits that were measured just before they started.
-pub(super) struct Contender {
-    stores: Stores,
-    limits: Limits,
-}
-
-impl Contender {
-    pub(super) fn start(site: &Site, open: OpenDisk, is_synced: bool) -> Contender {
-        let limits = if is_synced { Limits::measure(site) } else { Limits::of(&site.followers) };
-        let stores = Stores::start_on(site, open);
-        Contender { stores, limits }
-    }
-}
-
-impl Cluster for Contender {
-    fn serve(&mut self, client: Client, payload: &[u8]) -> Client {
-        client.run(&mut self.stores, payload)
-    }
-
-    fn limits(&self, load: Load, payload_bytes: usize) -> Vec<Reading> {
-        let limit = self.limits.rate(load, payload_bytes);
-        let mut readings = vec![("floor", micros(self.limits.floor), "us")];
-        readings.extend(limit.is_finite().then_some(("limit", limit, "1/s")));
-        readings
-    }
-
-    fn finish(self: Box<Self>) {
-        Box::new(self.stores).finish();
-    }
-}
+use crate::workloads::store::replicated_log::Stores;
 
 /// How much of a store a benchmark includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,20 +28,24 @@ pub enum Rung {
     /// The same, with a client that wakes the loop for each write.
     LogOneByOne,
     /// The log, the keys and their checkpoints. It has three stores, and no model of disks or of a network.
+    #[cfg(feature = "store")]
     KeyValue,
 }
 
 impl Rung {
     /// Returns how many writes are enough for a compaction, or with a database, for a checkpoint.
     #[must_use]
+    #[cfg_attr(not(feature = "store"), allow(unused_variables))]
     pub fn cycle(self, window: usize, payload_bytes: usize) -> f64 {
-        if self != Rung::KeyValue {
-            return StoreConfig::new(StoreId(1)).compact_entries as f64;
+        match self {
+            Rung::Log | Rung::LogOneByOne => StoreConfig::new(StoreId(1)).compact_entries as f64,
+            #[cfg(feature = "store")]
+            Rung::KeyValue => {
+                // A batch takes at least a block of the log, which also grows during the checkpoint.
+                let log_bytes = 1.5 * kv_db::CheckpointOptions::default().log_bytes_min as f64;
+                log_bytes / payload_bytes.max(4096 / window) as f64
+            }
         }
-
-        // A batch takes at least a block of the log, which also grows during the checkpoint.
-        let log_bytes = 1.5 * CheckpointOptions::default().log_bytes_min as f64;
-        log_bytes / payload_bytes.max(4096 / window) as f64
     }
 }
 
@@ -106,12 +77,14 @@ impl WarmStores {
             if turn::is_side() { Limits::of(&site.followers) } else { Limits::measure(&site) };
 
         let open = directory_opener(route);
-        let cluster: Box<dyn Cluster> = if rung == Rung::KeyValue {
-            Box::new(KvStores::start(&site, open, payload.len()))
-        } else {
-            let mut stores = Stores::start_on(&site, open);
-            warm_up(&mut stores, Some(&site), payload.len());
-            Box::new(stores)
+        let cluster: Box<dyn Cluster> = match rung {
+            Rung::Log | Rung::LogOneByOne => {
+                let mut stores = Stores::start_on(&site, open);
+                warm_up(&mut stores, Some(&site), payload.len());
+                Box::new(stores)
+            }
+            #[cfg(feature = "store")]
+            Rung::KeyValue => Box::new(KvStores::start(&site, open, payload.len())),
         };
         WarmStores { rung, cluster, limits, site, payload, spent: Default::default() }
     }

@@ -17,10 +17,12 @@ use crate::measure::cells::{self, Cell, figure};
 use crate::measure::cpu::cpu_time;
 use crate::measure::delay::Followers;
 use crate::measure::options::FigureOptions;
-use crate::measure::rig::client::Load;
-use crate::measure::rig::{Plan, SECS, Start, Subject};
-use crate::workloads::store::commit::Contender;
+use crate::measure::rig::client::{Client, Load};
+use crate::measure::rig::disks::Site;
+use crate::measure::rig::reading::{Reading, micros};
+use crate::measure::rig::{Cluster, Plan, SECS, Start, Subject};
 use crate::workloads::store::device;
+use crate::workloads::store::floor::Limits;
 pub use crate::workloads::store::replicated_log::{OpenDisk, Sink, Stores, Waiter};
 use crate::workloads::store::routes::routes_on;
 
@@ -82,7 +84,7 @@ fn run(options: &FigureOptions) -> Result<(), String> {
             readings.into_iter().map(convert).collect()
         })
     });
-    cells::run(cells.collect(), options.rounds(5), options);
+    cells::run(cells.collect(), options.rounds(5), options)?;
     cells::check_rates(missed.try_iter())
 }
 
@@ -95,4 +97,35 @@ fn subject((name, open): (&'static str, OpenDisk)) -> Subject {
         Box::new(contender)
     });
     Subject { name, is_synced, reuses_files: true, start }
+}
+
+/// Running stores, and the limits that were measured just before they started.
+struct Contender {
+    stores: Stores,
+    limits: Limits,
+}
+
+impl Contender {
+    fn start(site: &Site, open: OpenDisk, is_synced: bool) -> Contender {
+        let limits = if is_synced { Limits::measure(site) } else { Limits::of(&site.followers) };
+        let stores = Stores::start_on(site, open);
+        Contender { stores, limits }
+    }
+}
+
+impl Cluster for Contender {
+    fn serve(&mut self, client: Client, payload: &[u8]) -> Client {
+        client.run(&mut self.stores, payload)
+    }
+
+    fn limits(&self, load: Load, payload_bytes: usize) -> Vec<Reading> {
+        let limit = self.limits.rate(load, payload_bytes);
+        let mut readings = vec![("floor", micros(self.limits.floor), "us")];
+        readings.extend(limit.is_finite().then_some(("limit", limit, "1/s")));
+        readings
+    }
+
+    fn finish(self: Box<Self>) {
+        Box::new(self.stores).finish();
+    }
 }

@@ -249,7 +249,7 @@ fn hand_over(time: Duration) -> Vec<Figure> {
 }
 
 /// Measures all cells.
-pub fn run(options: &FigureOptions) {
+pub fn run(options: &FigureOptions) -> Result<(), String> {
     let time = options.time(0.7);
     let dir = options.dir.join("floor");
     let (one_dir, three_dir) = (dir.clone(), dir.clone());
@@ -260,8 +260,9 @@ pub fn run(options: &FigureOptions) {
         Cell::new("floor/raftkv/second-of-three", move || second_of_three(&three_dir, time)),
         Cell::new("floor/raftkv/hand-over", move || hand_over(time)),
     ];
-    cells::run(cells, options.rounds(5), options);
+    let measured = cells::run(cells, options.rounds(5), options);
     let _ = std::fs::remove_dir_all(&dir);
+    measured
 }
 
 #[cfg(test)]

@@ -40,9 +40,12 @@ const IN_FLIGHT: usize = 512;
 
 /// Runs all selected measurements.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
-    if options_by_part(options).iter().all(|(is_selected, _)| !is_selected) {
-        eprintln!("warning: --filter matches nothing");
-    }
+    let unfiltered = options.unfiltered();
+    let parts = ["idle", "share", "transaction", "fill"].map(|part| format!("regions/{part}"));
+    let speed_names = speed_cells(&unfiltered).into_iter().map(|(name, ..)| name);
+    let cost_names = cost::cells(&unfiltered).into_iter().map(|(name, _)| name);
+    let names = parts.into_iter().chain(speed_names).chain(cost_names);
+    options.check_filter(&Vec::from_iter(names.chain([cost::LATENCY.to_owned()])))?;
 
     let all = || -> Outcome {
         // First, since the heap is smallest now.

@@ -203,6 +203,7 @@ impl Stores {
         Client::counted(window, writes).run(self, payload).elapsed()
     }
 
+    #[cfg(feature = "store")]
     pub(super) fn leader(&self) -> &NodeHandle<Sink> {
         &self.nodes[0]
     }
@@ -275,7 +276,7 @@ fn open_log(disk: Arc<dyn Disk>, store: StoreId, stores: &[StoreId]) -> Director
     Directory::open(claim, WalOptions::default()).expect("an empty log opens")
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "store"))]
 mod tests {
     use kv_db::node::open_directory;
 

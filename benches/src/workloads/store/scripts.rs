@@ -20,17 +20,22 @@ const SCRIPT: &str = "local n = redis.call('GET', KEYS[1]) + 1 \
 
 /// Runs the measurement. Fails if a command fails, or if the counter is wrong.
 pub fn run(options: &FigureOptions) -> Result<(), String> {
+    let counts = options.clients(&[50]);
+    options.check_filter(&Vec::from_iter(counts.iter().copied().map(name)))?;
     let all = || -> Outcome {
         let program = options.program.clone().map_or_else(build_server, Ok)?;
         let server = Servers::cluster("scripts", &options.dir, &program)?;
-        let counts = options.clients(&[50]);
-        counts.into_iter().try_for_each(|clients| compare(options, &server, clients.max(1)))
+        counts.iter().try_for_each(|&clients| compare(options, &server, clients.max(1)))
     };
     all().map_err(|error| error.to_string())
 }
 
+fn name(clients: usize) -> String {
+    format!("scripts/counter/c{clients}")
+}
+
 fn compare(options: &FigureOptions, server: &Servers, clients: usize) -> Outcome {
-    let name = format!("scripts/counter/c{clients}");
+    let name = name(clients);
     if !options.wants(&name) {
         return Ok(());
     }

@@ -14,18 +14,7 @@ use crate::persist::snapshot::RegionSnapshot;
 
 /// Opens the data directory, and creates it if necessary.
 pub fn open_directory(path: &Path) -> io::Result<Arc<dyn Disk>> {
-    directory_opener(WriteRoute::default())(path)
-}
-
-/// Returns a function like [`open_directory`] whose log takes the given route, for
-/// [`NodeOptions::open_disk`](super::NodeOptions::open_disk).
-#[must_use]
-pub fn directory_opener(route: WriteRoute) -> fn(&Path) -> io::Result<Arc<dyn Disk>> {
-    match route {
-        WriteRoute::Direct => |path| open_dir(path, WriteRoute::Direct),
-        WriteRoute::Written => |path| open_dir(path, WriteRoute::Written),
-        _ => |path| open_dir(path, WriteRoute::Mapped),
-    }
+    open_dir(path, WriteRoute::default())
 }
 
 /// Copies the data of a cluster to the directory of a new store. If the store isn't a member

@@ -33,8 +33,10 @@ use raftstore::transport::PacketTransport;
 use raftstore::wal::{LogReader, WalOptions};
 use raftstore::{Machine, RecoveredRegion, RegionId, StoreId};
 
+pub use raftstore::disk::directory_opener;
+
 pub use self::error::KvStartError;
-pub use self::files::{directory_opener, fill, open_directory, take_over};
+pub use self::files::{fill, open_directory, take_over};
 use self::list::list_stores;
 pub use self::workers::script_stacks_bytes;
 use crate::command::Cf;

@@ -13,7 +13,7 @@ const DEFAULT_CASES: [&str; 14] = [
     "--clients 1,64 --follower",
     "--clients 1 --rate 5000 --reads",
     "--clients 1 --rate 5000 --reads --follower",
-    "--clients 32 --payload 65536",
+    "--clients 4 --payload 300000",
     "--clients 64 --regions 8",
     "--clients 64 --disk 0.1",
     "--rate 5000 --disk 0.1",
@@ -177,18 +177,22 @@ impl Case {
     pub(crate) fn lengths(&self) -> [Length; 2] {
         let (batch, enough) = match self.load {
             // Random starts take longer to even out, and so do regions that share a log.
-            Load::InFlight(clients) => (clients, if self.regions > 1 { 16_000 } else { 1024 }),
+            Load::InFlight(clients) => (clients, if self.regions > 1 { 16_000 } else { 2048 }),
             Load::PerSecond(_) => (1, 4000),
         };
         let requests = enough.min((16 << 20) / self.payload.max(1)).max(16 * batch);
-        let farthest = self.round_trips.iter().map(|it| it.0).max().unwrap_or(0);
-        let micros = 16 * (self.sync.0 + farthest);
+        let micros = 16 * self.cycle();
 
         let stalls = if self.stall.is_some() { 2 * STALL_PERIOD } else { 0 };
         [
             Length { requests: requests / 4, micros: micros / 4 },
             Length { requests, micros: micros.max(stalls) },
         ]
+    }
+
+    /// Returns the microseconds of a sync and the longest round trip.
+    pub(crate) fn cycle(&self) -> u64 {
+        self.sync.0 + self.round_trips.iter().map(|it| it.0).max().unwrap_or(0)
     }
 
     fn check_size(&self) -> Result<(), String> {

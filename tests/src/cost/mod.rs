@@ -1,7 +1,8 @@
 //! What requests cost in simulated time, messages, syncs and bytes: `cargo sim --cost`.
 //!
-//! The stores are the database's, with their services and all of a server's settings. Only disks and
-//! links take time. So the same code has the same figures on any machine, and they leave out CPU time.
+//! The stores are the database's, with their services and all of a server's settings. Disks and links take
+//! time, and so does each step of a thread, but the same whatever its work is. So the same code has the
+//! same figures on any machine, and they leave out CPU time.
 //! `tests/costs.txt` records the default table.
 
 mod cases;

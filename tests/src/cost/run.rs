@@ -1,6 +1,7 @@
 //! Sends the load of one case to a simulated cluster, and counts what it costs.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, unbounded};
@@ -13,6 +14,10 @@ use crate::sim::{NetOptions, SimOptions, Time};
 
 /// The keys of each region.
 const KEYS: u64 = 4;
+
+/// Clients that were answered together return this far apart. If they all came at the same instant, they
+/// would share a batch whatever the store does.
+const RETURN_GAP: Time = 1;
 
 /// Returns the figures of a case's row. Fails if a request does, or if the cluster breaks a rule.
 pub(super) fn figures(case: &Case) -> Result<[f64; 7], String> {
@@ -27,19 +32,24 @@ pub(super) fn figures(case: &Case) -> Result<[f64; 7], String> {
     let sim = setup.0.sim_mut().expect("it is simulated");
     connect(sim, case);
     let [warm_up, measured] = case.lengths();
+    let before = counts(sim);
     let mut run = Run::new(sim, case);
     run.serve(warm_up)?;
 
-    let (began, before) = (run.sim.now(), counts(run.sim));
+    let began = run.sim.now();
     let mut latencies = run.serve(measured)?;
-    let (seconds, after) = ((run.sim.now() - began) as f64 / 1e6, counts(run.sim));
+    let seconds = (run.sim.now() - began) as f64 / 1e6;
+
+    // Counts go from rest to rest, or they would depend on which batches are under way at both ends.
+    run.finish()?;
+    let (after, sent) = (counts(run.sim), run.sent as f64);
+    let [messages, bytes, syncs, log] =
+        std::array::from_fn(|at| (after[at] - before[at]) as f64 / sent);
 
     latencies.sort_unstable();
     let requests = latencies.len() as f64;
     let millis = |share: f64| latencies[((requests - 1.0) * share).round() as usize] as f64 / 1e3;
-    let [messages, sent, syncs, log] =
-        std::array::from_fn(|at| (after[at] - before[at]) as f64 / requests);
-    Ok([requests / seconds, millis(0.5), millis(0.99), messages, sent, syncs, log])
+    Ok([requests / seconds, millis(0.5), millis(0.99), messages, bytes, syncs, log])
 }
 
 struct Setup(Cluster);
@@ -52,17 +62,23 @@ impl AsMut<Cluster> for Setup {
 
 fn options(case: &Case) -> SimOptions {
     let sync = case.sync.0;
+    let usual = SimOptions::of_server(case.round_trips.len() as u64 + 1, case.seed);
+    let middle = |times: &Range<Time>| {
+        let middle = times.start.midpoint(times.end);
+        middle..middle + 1
+    };
     SimOptions {
         // With equal times, the stores would fall into a lockstep that real ones don't keep.
         sync: sync - sync / 20..sync + sync / 20 + 1,
-        round: 1..1,
-        apply: 1..1,
+        // Whether clients part into groups that take turns must not be left to chance.
+        round: middle(&usual.round),
+        apply: middle(&usual.apply),
         net: NetOptions { delay: 0..0, slow_permille: 0, ..NetOptions::default() },
         // These two checks would take most of the time.
         image_every: u64::MAX,
         state_every: u64::MAX,
         trace_events: 0,
-        ..SimOptions::of_server(case.round_trips.len() as u64 + 1, case.seed)
+        ..usual
     }
 }
 
@@ -122,7 +138,7 @@ struct Run<'a> {
     value: Bytes,
     sent: u64,
     in_flight: u64,
-    /// When the next request starts, at a fixed rate.
+    /// When the next request starts, if the load has room for it.
     next_start: Time,
     /// For the starts alone, so that they are the same for all versions and seeds.
     rng: fastrand::Rng,
@@ -142,7 +158,7 @@ impl<'a> Run<'a> {
             value: value(case),
             sent: 0,
             in_flight: 0,
-            next_start: if matches!(case.load, Load::PerSecond(_)) { now } else { Time::MAX },
+            next_start: now,
             rng: fastrand::Rng::with_seed(0),
             next_stall: if case.stall.is_some() { now + STALL_PERIOD / 2 } else { Time::MAX },
             stalls: 0,
@@ -160,33 +176,62 @@ impl<'a> Run<'a> {
             self.start_requests();
             self.stall_disk();
             if self.answers.is_empty() {
-                self.sim.advance(self.next_start.min(self.next_stall));
+                let next_start = if self.has_room() { self.next_start } else { Time::MAX };
+                self.sim.advance(next_start.min(self.next_stall));
             }
-            self.sim.failure().map_or(Ok(()), Err)?;
 
             let (now, before) = (self.sim.now(), latencies.len());
-            for (started, answer) in self.answers.try_iter() {
-                answer.map_err(|why| format!("a request has failed: {why}"))?;
-                self.in_flight -= 1;
-                latencies.push(now - started);
-            }
+            latencies.extend(self.take_answers()?);
             if latencies.len() > before && latencies.len() as u64 >= length.requests && now >= end {
                 return Ok(latencies);
             }
         }
     }
 
+    /// Waits until all requests are answered, and all stores have synced their entries.
+    fn finish(&mut self) -> Result<(), String> {
+        while self.in_flight > 0 {
+            self.sim.advance(Time::MAX);
+            self.take_answers()?;
+        }
+
+        let end = self.sim.now() + 2 * self.case.cycle();
+        while self.sim.now() < end {
+            self.sim.advance(end);
+            self.take_answers()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the latencies of the requests that have just been answered.
+    fn take_answers(&mut self) -> Result<Vec<Time>, String> {
+        self.sim.failure().map_or(Ok(()), Err)?;
+        let mut latencies = Vec::new();
+        for (started, answer) in self.answers.try_iter() {
+            answer.map_err(|why| format!("a request has failed: {why}"))?;
+            self.in_flight -= 1;
+            latencies.push(self.sim.now() - started);
+        }
+        Ok(latencies)
+    }
+
+    fn has_room(&self) -> bool {
+        !matches!(self.case.load, Load::InFlight(clients) if self.in_flight >= clients)
+    }
+
     fn start_requests(&mut self) {
-        match self.case.load {
-            Load::InFlight(clients) => (self.in_flight..clients).for_each(|_| self.start_request()),
-            Load::PerSecond(rate) => {
-                while self.next_start <= self.sim.now() {
-                    self.start_request();
-                    // Independent starts have gaps that are exponentially distributed.
-                    let gap = -(1.0 - self.rng.f64()).ln() * 1e6 / rate as f64;
-                    self.next_start += gap.round() as Time;
+        while self.has_room() && self.next_start <= self.sim.now() {
+            self.start_request();
+            let gap = match self.case.load {
+                // They begin together.
+                Load::InFlight(clients) if self.sent < clients => 0,
+                Load::InFlight(_) => RETURN_GAP,
+                // Independent starts have gaps that are exponentially distributed.
+                Load::PerSecond(rate) => {
+                    (-(1.0 - self.rng.f64()).ln() * 1e6 / rate as f64).round() as Time
                 }
-            }
+            };
+            self.next_start = self.sim.now() + gap;
         }
     }
 

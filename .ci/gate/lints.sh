@@ -68,6 +68,11 @@ dependencies() {
         fi
     done
 
+    if cargo tree --prefix none -p benches --no-default-features --features log | grep '^kv-db '; then
+        echo "the benchmarks of the log must not depend on the database" >&2
+        return 1
+    fi
+
     # What tests other people's code compiles neither our stores nor the course.
     tree=$(cargo tree --prefix none -p raftkv-node -p raftkv-raftcheck -p raftkv-torture)
     if cut -d ' ' -f 1 <<<"$tree" | sort -u | grep -xE 'raftstore|kv-db|course'; then

@@ -106,9 +106,15 @@ benches() {
     "$target/release/figures" overload --secs 0.1 | grep 'x10.steady_completed'
     # `cargo compare`, with that build on both sides. Its verdicts mean nothing here, so only an error fails.
     program=$(cargo bench --profile release --bench all --no-run 2>&1 | sed -n 's/.*Executable.*(\(.*\))$/\1/p')
+    if (git hash-object benches/benches/*.rs && "$program" --bench --list) | grep -vxFf benches/ids.txt; then
+        echo 'To add these lines, run: (git hash-object benches/benches/*.rs; cargo bench -q -p benches -- --list) >benches/ids.txt' >&2
+        return 1
+    fi
     "$target/release/figures" compare HEAD core/commit/n3/p256/b64 'log/commit/written/p256/w64$' \
         --old "$program" --new "$program" --secs 0.1 || [ $? = 1 ]
     # A simulator is deterministic, so it can't be worse than itself.
     with_programs "$target/release/figures" compare HEAD sim --old "$target/debug/sim" --new "$target/debug/sim" --seeds 2 |
         grep 'calm *| *mean latency.* 1.00 '
+    "$target/release/figures" compare HEAD cost --old "$target/debug/sim" --new "$target/debug/sim" --clients 8 |
+        grep '8 writes in flight *| *both '
 }

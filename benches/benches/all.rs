@@ -29,12 +29,16 @@ fn main() {
     }
 
     core::core();
-    #[cfg(feature = "log")]
-    store::store();
+    // Both sides of a comparison must run the groups in the same order.
     #[cfg(feature = "store")]
     {
         codec::codecs();
         wal::wal();
+    }
+    #[cfg(feature = "log")]
+    store::store();
+    #[cfg(feature = "store")]
+    {
         replica::replica();
         kv::kvs();
     }

@@ -314,6 +314,7 @@ fn options_out_of_range_are_refused_before_anything_runs() {
         ("wal --secs NaN", "--secs must be between"),
         ("wal --dir file/logs", "can't write to file/logs"),
         ("e2e --baseline ./missing", "there is no such program"),
+        ("e2e --baseline true", "add --unbroken"),
         ("core --filter n3,n4", "--filter n4 matches nothing"),
         ("regions --filter idle,nothing", "--filter nothing matches nothing"),
         ("scripts --filter c5/", "matches nothing among:\n  scripts/counter/c50"),
@@ -380,7 +381,7 @@ fn a_comparison_goes_on_with_the_rows_that_are_wide() {
 
     let dir = tempfile::tempdir().unwrap();
     let (tables, _) = compare_servers(&format!("{arguments} --budget 0s"), dir.path());
-    assert!(tables.contains("raise --budget"), "{tables}");
+    assert!(tables.contains("row: 7.") && tables.contains("raise --budget"), "{tables}");
 }
 
 #[test]

@@ -74,13 +74,15 @@ Usage: peers SUBCOMMAND [OPTIONS], with the options of the same subcommand of `f
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let what = args.first().map_or("help", |s| s.as_str());
-    if turn::is_side() && what == "servers" {
-        // It must outlive its comparison to kill its servers, which it does at its next turn.
-        // SAFETY: it only takes numbers.
-        unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
-    } else if turn::is_side() {
-        // SAFETY: it only takes numbers. See `begin_side` in `measure/sides.rs` for the reason.
-        unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) };
+    if turn::is_side() {
+        // See `begin_side` in `measure/sides.rs`. A side with servers must go on instead, to kill them.
+        // It finds that its comparison has ended when it wants its next turn.
+        let signal = if what == "servers" { libc::SIGCONT } else { libc::SIGKILL };
+        // SAFETY: both only take numbers.
+        unsafe {
+            libc::signal(libc::SIGHUP, libc::SIG_IGN);
+            libc::prctl(libc::PR_SET_PDEATHSIG, signal as libc::c_ulong);
+        }
     }
     let opts = util::Opts::parse(args.get(1..).unwrap_or(&[]));
     // If a node's thread panics, the client would wait forever. `servers` has no such threads, and

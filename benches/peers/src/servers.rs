@@ -82,9 +82,17 @@ impl Servers {
             System::Raftkv => clients = processes.raftkv(program, extra)?,
             System::Redis => {
                 let master = clients[0].port().to_string();
-                let options =
-                    ["--repl-diskless-sync-delay", "0", "--replicaof", "127.0.0.1", &master];
-                processes.redis(program, clients[0].port(), &options[..2])?;
+                // The time between its turns counts for the timeout.
+                let options = [
+                    "--repl-diskless-sync-delay",
+                    "0",
+                    "--repl-timeout",
+                    "86400",
+                    "--replicaof",
+                    "127.0.0.1",
+                    &master,
+                ];
+                processes.redis(program, clients[0].port(), &options[..4])?;
                 clients[1..]
                     .iter()
                     .try_for_each(|it| processes.redis(program, it.port(), &options))?;
@@ -502,7 +510,7 @@ pub fn run(opts: &Opts) {
         runtime: Rc::new(runtime.unwrap()),
         dir: opts.dir(),
         conns: opts.num("conns", 8) as usize,
-        secs: opts.secs(if axes.rates.is_empty() { 2.0 } else { 60.0 }),
+        secs: opts.secs(if axes.rates.is_empty() { 1.0 } else { 60.0 }),
     });
     let (keys, stride) = axes.keys.map_or((KEYS, 1), |keys| (keys.max(1), STRIDE));
 

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use benches::compare::{CompareOptions, compare};
 use benches::effects::used_options;
 use benches::limits::check_limits;
-use benches::options::FigureOptions;
+use benches::options::{CLUSTER_VARIABLES, FigureOptions};
 use benches::sides::begin_side;
 #[cfg(feature = "store")]
 use benches::store;
@@ -89,13 +89,6 @@ enum Measurement {
     #[command(bin_name = "cargo compare")]
     Compare(CompareOptions),
 }
-
-/// The variables that choose the clusters of `cargo bench`, and the options that do so here.
-const CLUSTER_VARIABLES: [(&str, &str); 3] = [
-    ("BENCH_DISKS", "--disk"),
-    ("BENCH_ROUND_TRIPS", "--round-trip"),
-    ("BENCH_STORES", "--stores"),
-];
 
 fn main() -> ExitCode {
     begin_side();

@@ -8,10 +8,8 @@ use std::fs;
 use regex::Regex;
 
 use crate::measure::checkout::Checkout;
+use crate::measure::options::CLUSTER_VARIABLES;
 use crate::measure::routine;
-
-/// These add benchmarks.
-const VARIABLES: [&str; 3] = ["BENCH_DISKS", "BENCH_ROUND_TRIPS", "BENCH_STORES"];
 
 /// Fails if a filter is known to match no benchmark of the working tree.
 pub(super) fn check(checkout: &Checkout, filters: &[String]) -> Result<(), String> {
@@ -34,6 +32,6 @@ fn current_list(checkout: &Checkout) -> Option<String> {
     let hashes =
         checkout.hashes(files.filter(|path| path.extension().is_some_and(|it| it == "rs"))).ok()?;
 
-    let has_variable = VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
+    let has_variable = CLUSTER_VARIABLES.iter().any(|(name, _)| std::env::var_os(name).is_some());
     (!has_variable && hashes.lines().all(|hash| list.contains(hash))).then_some(list)
 }

@@ -38,7 +38,7 @@ pub struct CompareOptions {
     /// or log/ build less [default: a few benchmarks of the core, the log and the key-value store]
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
-    /// Stop repeating the unclear benchmarks after this time, such as 90s or 30m
+    /// Stop repeating the unclear benchmarks after this time, such as 90s or 30m, once they have intervals
     #[arg(long, value_parser = humantime::parse_duration, default_value = BUDGET, conflicts_with = "secs")]
     budget: Duration,
     /// Measure each benchmark for this many seconds on each side, whatever its verdict, or for four times

@@ -5,7 +5,9 @@
 
 use std::process::{Command, Stdio};
 
-use crate::measure::against::{BASELINE, DIRECT, Side, arguments, dir_argument, measure};
+use crate::measure::against::{
+    BASELINE, DIRECT, Side, arguments, default_secs, dir_argument, measure,
+};
 use crate::measure::builds::{build_server, peers_program};
 use crate::measure::cells::check_rates;
 use crate::measure::choices::OtherRaft;
@@ -30,6 +32,7 @@ pub fn run(options: &FigureOptions) -> Result<(), String> {
     if options.rate.is_empty() && !options.outages {
         let side =
             |(name, filter)| Side { name, program: program.clone(), workload: "servers", filter };
+        setting.extend(default_secs());
         let sides: Vec<_> = selected.into_iter().map(side).collect();
         let mut results = measure(&sides, &[setting], [&OURS, &others], options)?;
         results.caveat = options.has_logs_in_memory().then_some(IN_MEMORY);

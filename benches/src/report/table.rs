@@ -166,8 +166,13 @@ impl Results {
 
         text += "Each figure is the median of the repetitions, ± half their interquartile range.\n\
                  A ratio above 1 means that raftkv is better, also for times. It is the median of the \
-                 repetitions' ratios.\nEach is within its brackets with a confidence of 95 %, which \
-                 takes at least 6 repetitions.\n";
+                 repetitions' ratios.\nEach is within its brackets with a confidence of 95 %.\n";
+        let rounds = || self.values.values().flat_map(BTreeMap::values).map(Vec::len);
+        let (least, most) = (rounds().min().unwrap_or(0), rounds().max().unwrap_or(0));
+        text += &match least == most {
+            true => format!("Repetitions of each row: {most}.\n"),
+            false => format!("Repetitions of each row: {least} to {most}.\n"),
+        };
         if self.cells.iter().any(|cell| self.is_wide(cell, &ours, peer)) {
             text += match self.looks {
                 Looks::Once => "Leave out --rounds to go on until the brackets are narrow.\n",

@@ -89,7 +89,12 @@ fn check_sizes(subcommand: &str, options: &FigureOptions) -> Result<(), String> 
             check_store(payload, kv_db::command::VALUE_BYTES_MAX, writes, "--clients")?;
 
             let keys = options.given_keys().unwrap_or(crate::measure::server_loads::KEYS);
-            check_memory("--payload or --keys", 3 * keys * (payload + 64))
+            // The clusters of closed loops take turns, so all of them run at once.
+            let others =
+                [options.against.is_some(), options.redis.is_some(), options.baseline.is_some()];
+            let others = others.iter().filter(|it| **it).count() as u64;
+            let clusters = if options.rate.is_empty() && !options.outages { 1 + others } else { 1 };
+            check_memory("--payload or --keys", 3 * clusters * keys * (payload + 64))
         }
         #[cfg(feature = "store")]
         "regions" if used_options(subcommand, options).contains(&"keys") => {

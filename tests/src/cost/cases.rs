@@ -43,7 +43,7 @@ const BYTES_MAX: u64 = 512 << 20;
 pub struct CostOptions {
     /// Requests in flight: each answer starts the next one [default: 1,64,512 without --rate]
     #[arg(long, value_name = "N", value_delimiter = ',')]
-    #[arg(value_parser = value_parser!(u64).range(1..=10_000))]
+    #[arg(value_parser = value_parser!(u64).range(1..=4096))]
     clients: Vec<u64>,
     /// Requests per second, which start at random times
     #[arg(long, value_name = "N", value_delimiter = ',')]
@@ -193,6 +193,16 @@ impl Case {
     /// Returns the microseconds of a sync and the longest round trip.
     pub(crate) fn cycle(&self) -> u64 {
         self.sync.0 + self.round_trips.iter().map(|it| it.0).max().unwrap_or(0)
+    }
+
+    /// Returns the requests in flight beyond which a backlog keeps growing, so that the latencies would
+    /// only tell the length of the run.
+    pub(crate) fn in_flight_max(&self) -> u64 {
+        let micros = 16 * self.cycle() + 2 * self.stall.map_or(0, |stall| stall.0);
+        match self.load {
+            Load::InFlight(clients) => clients,
+            Load::PerSecond(rate) => 64 + rate * micros / 1_000_000,
+        }
     }
 
     fn check_size(&self) -> Result<(), String> {

@@ -1,5 +1,6 @@
 //! Sends the load of one case to a simulated cluster, and counts what it costs.
 
+use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ use crate::sim::{NetOptions, SimOptions, Time};
 const KEYS: u64 = 4;
 
 /// Clients that were answered together return this far apart. If they all came at the same instant, they
-/// would share a batch whatever the store does.
+/// would share a batch whatever the store does. Their wait counts as latency.
 const RETURN_GAP: Time = 1;
 
 /// Returns the figures of a case's row. Fails if a request does, or if the cluster breaks a rule.
@@ -140,6 +141,8 @@ struct Run<'a> {
     in_flight: u64,
     /// When the next request starts, if the load has room for it.
     next_start: Time,
+    /// In a closed loop, since when each client has been waiting to return.
+    idle_since: VecDeque<Time>,
     /// For the starts alone, so that they are the same for all versions and seeds.
     rng: fastrand::Rng,
     next_stall: Time,
@@ -159,6 +162,7 @@ impl<'a> Run<'a> {
             sent: 0,
             in_flight: 0,
             next_start: now,
+            idle_since: VecDeque::new(),
             rng: fastrand::Rng::with_seed(0),
             next_stall: if case.stall.is_some() { now + STALL_PERIOD / 2 } else { Time::MAX },
             stalls: 0,
@@ -174,6 +178,9 @@ impl<'a> Run<'a> {
         let mut latencies = Vec::new();
         loop {
             self.start_requests();
+            if self.in_flight > self.case.in_flight_max() {
+                return Err("the stores don't keep up with this rate".to_owned());
+            }
             self.stall_disk();
             if self.answers.is_empty() {
                 let next_start = if self.has_room() { self.next_start } else { Time::MAX };
@@ -211,6 +218,8 @@ impl<'a> Run<'a> {
             answer.map_err(|why| format!("a request has failed: {why}"))?;
             self.in_flight -= 1;
             latencies.push(self.sim.now() - started);
+            self.idle_since
+                .extend(matches!(self.case.load, Load::InFlight(_)).then(|| self.sim.now()));
         }
         Ok(latencies)
     }
@@ -240,8 +249,9 @@ impl<'a> Run<'a> {
         let op = if self.case.is_read { Op::get(key) } else { Op::put(key, self.value.clone()) };
         (self.sent, self.in_flight) = (self.sent + 1, self.in_flight + 1);
 
-        let (now, answer_to) = (self.sim.now(), self.answer_to.clone());
-        let callback = KvCallback::new(move |answer| _ = answer_to.send((now, answer)));
+        let started = self.idle_since.pop_front().unwrap_or(self.sim.now());
+        let answer_to = self.answer_to.clone();
+        let callback = KvCallback::new(move |answer| _ = answer_to.send((started, answer)));
         let store = StoreId(if self.case.is_at_follower { 2 } else { 1 });
         self.sim.route(store, RegionId::FIRST, op.into(), callback);
     }

@@ -21,6 +21,9 @@ const FIGURES: [&str; 7] =
 /// add to the log, and it is chance whether a run has one more.
 const NEGLIGIBLE: [f64; 7] = [0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 32.0];
 
+/// With more cases than this, one whose figures have hardly moved only shows the new ones.
+const UNFOLDED_MAX: usize = 10;
+
 const LEGEND: &str = "The last four figures are for each request, and add up all stores.\n\
     The time is simulated, and leaves out CPU time.";
 
@@ -133,7 +136,7 @@ impl Row {
 }
 
 impl CostChanges {
-    /// Returns whether any figure is worse, or any case has begun to fail.
+    /// Returns whether any figure is worse, or any case fails on the new side.
     pub fn is_any_worse(&self) -> bool {
         self.pairs.iter().flat_map(moves).any(|it| it == Move::Worse)
     }
@@ -158,8 +161,9 @@ impl fmt::Display for CostChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rows = Vec::new();
         for pair @ [old, new] in &self.pairs {
-            if old == new {
-                rows.push(new.cells(&[&new.case, "both"]));
+            let is_folded = self.pairs.len() > UNFOLDED_MAX && moves(pair) == [Move::Same; 7];
+            if old == new || is_folded {
+                rows.push(new.cells(&[&new.case, if old == new { "both" } else { "same" }]));
                 continue;
             }
 
@@ -195,12 +199,11 @@ impl fmt::Display for CostChanges {
     }
 }
 
-/// Returns how each figure has moved. All are worse if only the new side has failed.
+/// Returns how each figure has moved. All are worse if the new side has failed.
 fn moves([old, new]: &[Row; 2]) -> [Move; 7] {
     std::array::from_fn(|at| match (&old.figures, &new.figures) {
-        (Err(_), Err(_)) => Move::Same,
         (Err(_), Ok(_)) => Move::Better,
-        (Ok(_), Err(_)) => Move::Worse,
+        (_, Err(_)) => Move::Worse,
         (Ok(old), Ok(new)) => match new[at] - old[at] {
             rise if rise.abs() <= (TOLERANCE * old[at]).max(NEGLIGIBLE[at]) => Move::Same,
             rise if (rise > 0.0) == (at == 0) => Move::Better,

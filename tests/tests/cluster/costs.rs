@@ -73,6 +73,12 @@ fn a_request_that_fails_leaves_its_row_without_figures() {
 }
 
 #[test]
+fn a_rate_that_the_link_cannot_carry_has_no_latencies() {
+    let costs = try_costs("--rate 5000 --bandwidth 10").unwrap();
+    assert!(costs.to_string().contains("don't keep up"), "{costs}");
+}
+
+#[test]
 fn options_that_cannot_run_are_refused() {
     for (options, why) in [
         ("--disk 1ms", "0.05 to 100 milliseconds, without a unit"),
@@ -111,4 +117,16 @@ fn a_figure_has_changed_once_it_has_moved_by_five_percent() {
         assert_eq!((changes.is_same(), changes.is_any_worse()), (is_same, is_worse), "{changes}");
         assert!(changes.to_string().replace(' ', "").contains(shown), "{shown}\n{changes}");
     }
+}
+
+#[test]
+fn a_long_comparison_has_one_line_for_a_case_that_has_hardly_moved() {
+    let rows = |last| {
+        String::from_iter(
+            (0..11).map(|at| format!("|{at}|{}|1|1|1|1|1|1|\n", if at < 10 { 101 } else { last })),
+        )
+    };
+    let old = table(&rows(100).replace("101", "100"));
+    let text = old.changes_to(&table(&rows(50))).to_string();
+    assert_eq!(["same |", "ratio |"].map(|side| text.matches(side).count()), [10, 1], "{text}");
 }

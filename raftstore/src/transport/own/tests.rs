@@ -10,8 +10,9 @@ use fastrand::Rng;
 use raft::{Body, Message, NodeId};
 
 use self::limits::Queues;
-use super::envelope::encoded;
+use super::envelope::{Envelope, encoded};
 use super::links::{Arrival, Links, SILENCE_TICKS};
+use crate::codec::Reader;
 use crate::codec::message::PeerMessage;
 use crate::disk::SimDisk;
 use crate::disk::sim::Crash;
@@ -421,4 +422,12 @@ fn a_frame_that_never_gets_through_is_repeated_ever_more_rarely() {
         ticked(receiver).into_iter().for_each(|it| drop(sender.open(&it.into())));
     }
     assert!((4..=8).contains(&repetitions), "{repetitions}");
+}
+
+#[test]
+fn a_hello_has_the_floor_at_which_the_last_release_sends_pieces() {
+    let world = World::new(1, 0);
+    let hello = Bytes::from(ticked(&world.stores[&STORES[0]].links).remove(0));
+    let (envelope, _) = Envelope::decode(&mut Reader::shared(&hello)).unwrap();
+    assert_eq!((envelope.to_start, envelope.floor), (0, 1));
 }

@@ -218,7 +218,7 @@ impl Clients {
 
 /// Begins a scene.
 fn options() -> SimOptions {
-    let mut options = SimOptions::new(3, 1);
+    let mut options = SimOptions::for_faults(3, 1);
     options.recorder = scene::begin();
     options.net.slow_permille = 0;
     // These keep the page short, and the indexes in the captions true.

@@ -42,7 +42,7 @@ fn run_generic(name: &str, full: Generic) {
 }
 
 fn run(name: &str, seed: u64, test: impl FnOnce(&mut Cluster)) {
-    let options = SimOptions { recorder: scene::begin(), ..SimOptions::new(5, seed) };
+    let options = SimOptions { recorder: scene::begin(), ..SimOptions::for_faults(5, seed) };
     say(&format!("TinyKV's {name}."));
     let mut sim = SimCluster::new(options).unwrap_or_else(|why| fail(why.to_string()));
     sim.before_each_event(|sim| {

@@ -105,11 +105,7 @@ impl Followers {
     #[must_use]
     pub fn suffix(&self) -> String {
         let is_uniform = self.0.iter().all(|it| *it == self.0[0]);
-        if is_uniform {
-            self.0[0].suffix()
-        } else {
-            format!("/rtt{self}")
-        }
+        if is_uniform { self.0[0].suffix() } else { format!("/rtt{self}") }
     }
 }
 

@@ -46,7 +46,8 @@ fn a_healthy_cluster_replicates_with_the_limits_of_a_store() {
 #[test]
 fn a_lone_write_takes_a_sync_and_the_round_trip_of_a_majority() {
     let costs = try_costs("--clients 1 --disk 2 --round-trip 1:1:8:8,1:8:8:8").unwrap();
-    for (round_trips, millis) in [("1:1:8:8", 3.0), ("1:8:8:8", 10.0)] {
+    // The steps of the threads add an eighth of a millisecond.
+    for (round_trips, millis) in [("1:1:8:8", 3.125), ("1:8:8:8", 10.125)] {
         let case =
             format!("1 write in flight, 5 stores, syncs of 2 ms, round trip {round_trips} ms");
         let expected = [("median ms", millis), ("per second", 1e3 / millis), ("syncs", 5.0)];

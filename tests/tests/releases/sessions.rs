@@ -17,6 +17,8 @@ use tempfile::TempDir;
 use crate::copy;
 use crate::stores::{STORES, ask, start_cluster, unpack};
 
+const CLUSTER_OF_14: u64 = 12_117_564_144_782_533_672;
+
 #[test]
 fn a_cluster_of_version_12_or_later_keeps_its_data_and_its_session() {
     for (release, cluster, session) in [
@@ -26,7 +28,7 @@ fn a_cluster_of_version_12_or_later_keeps_its_data_and_its_session() {
         ("5b0f033", 0, 9),
         ("5034f54", 0, 7),
         ("e1c60e6", 0, 7),
-        ("caec97f", 0, 7),
+        ("caec97f", CLUSTER_OF_14, 7),
     ] {
         let dir = unpack(release);
         let running = start_cluster(dir.path(), ClusterId(cluster), &STORES);
@@ -42,7 +44,7 @@ fn a_cluster_of_version_12_or_later_keeps_its_data_and_its_session() {
 #[test]
 fn a_cluster_of_version_14_keeps_a_patch_and_its_choice_of_voters() {
     let dir = unpack("caec97f");
-    let running = start_cluster(dir.path(), ClusterId(0), &STORES);
+    let running = start_cluster(dir.path(), ClusterId(CLUSTER_OF_14), &STORES);
     for store in &running {
         assert_eq!(ask(store, "GET large"), format!("xpatched{}", "x".repeat(65_992)));
         let is_chosen = || store.node().status(RegionId::FIRST).filter(|it| it.region.is_chosen);

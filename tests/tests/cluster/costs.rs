@@ -1,7 +1,7 @@
 //! What requests cost in the simulator, and how two versions' costs are compared.
 
 use clap::Parser as _;
-use harness::cost::{CostOptions, Costs, measure};
+use harness::cost::{CostChanges, CostOptions, Costs, measure};
 use harness::raftstore::node::NodeConfig;
 use harness::raftstore::store::StoreConfig;
 use harness::{SimOptions, StoreId};
@@ -28,7 +28,7 @@ fn the_costs_are_those_that_the_repository_records() {
     let changes = recorded.map_err(|why| why.to_string()).and_then(|text| text.parse::<Costs>());
     let changes = changes.map(|recorded| recorded.changes_to(&costs));
     assert!(
-        changes.as_ref().is_ok_and(|changes| changes.is_same()),
+        changes.as_ref().is_ok_and(CostChanges::is_same),
         "tests/costs.txt is outdated:\n{}\nIf you intend this, run `cargo sim --cost >tests/costs.txt`",
         changes.map_or_else(|why| why, |changes| changes.to_string())
     );

@@ -107,12 +107,12 @@ impl<S: Subject> SimWorld<S> {
         to: StoreId,
         message: &PeerMessage,
     ) -> Result<(), SimFailure> {
+        self.watch_window(id, message);
         let judged = self.judge_message(id, message);
         self.verdict(Some(id), judged)?;
         let mut bytes = BytesMut::with_capacity(message.size_hint());
         encode_message(message, &mut bytes);
         let bytes = bytes.freeze();
-        self.watch_window(id, message);
         let arrivals = self.net.send(self.now, id, to, message, bytes.len());
         let recorded = self.record_message(id, to, message, arrivals.len());
         let sent = Happening::Sent { to, bytes: bytes.clone(), copies: arrivals.len() };

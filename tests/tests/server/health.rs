@@ -113,16 +113,19 @@ fn a_store_without_replicas_reports_lost_regions_and_stays_ready_without_the_fir
     for store in [holder, observer] {
         list_until(store.address(), "CTL REGIONS", |all| all.iter().zip(homes()).all(is_home));
     }
-    lost.stop().unwrap();
-
     let shows = |path: &str, text: &str| {
         let is_shown = || matches!(observer.page(path), Some(Page::Text(it)) if it.contains(text));
         wait_for(text, LONG, || is_shown().then_some(())).unwrap();
     };
+    // The directory names a store until its replica is gone, and can't change without region 1.
+    let held = format!("\nraftkv_store_regions{{store=\"{}\"}} 7\n", holder.store());
+    shows("/metrics", &held);
+    lost.stop().unwrap();
+
     shows("/ready", "ready; 2 of 9 regions have no leader\n");
     shows("/metrics", "\nraftkv_regions_without_leader 2\n");
     shows("/metrics", &format!("_trouble{{store=\"{}\",kind=\"silent\"}} 1\n", lost.store()));
-    shows("/metrics", &format!("\nraftkv_store_regions{{store=\"{}\"}} 7\n", holder.store()));
+    shows("/metrics", &held);
     wait_for("a master", LONG, || names_a_master(observer.address()).then_some(())).unwrap();
     list_until(observer.address(), "CTL REGIONS", |all| {
         !all[1].contains_key("leader") && all[1].contains_key("age")

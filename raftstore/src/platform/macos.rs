@@ -36,9 +36,9 @@ pub fn machine_memory() -> Option<u64> {
     sysctl(c"hw.memsize")
 }
 
-/// macOS doesn't say who owns a TCP socket, so all accounts count as ours.
+/// macOS doesn't say who owns a TCP socket.
 pub(crate) fn socket_owner(_: SocketAddr, _: Option<SocketAddr>) -> io::Result<Option<u32>> {
-    Ok(Some(rustix::process::geteuid().as_raw()))
+    Ok(None)
 }
 
 /// Only glibc needs this.

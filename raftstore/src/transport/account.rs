@@ -1,7 +1,7 @@
 //! Keeps other machines and other accounts from a port that has neither TLS nor a password.
 //!
 //! Such a port would give away what the mode of the data directory protects. So it only serves the
-//! store's own account and root. Linux tells who owns a socket. On macOS, all accounts are served.
+//! store's own account and root. Linux tells who owns a socket. macOS doesn't, so there, such a port serves nobody.
 
 use std::fmt;
 use std::io;
@@ -132,11 +132,15 @@ mod tests {
     }
 
     #[test]
+    fn only_linux_tells_accounts_apart() {
+        assert_eq!(check_support().is_ok(), cfg!(target_os = "linux"));
+    }
+
+    #[test]
     #[cfg(target_os = "linux")]
     fn only_an_open_socket_has_an_owner() {
         use std::net::TcpStream;
 
-        check_support().unwrap();
         // Not every machine has IPv6.
         let ends = [
             ("127.0.0.1:0", "127.0.0.1"),

@@ -7,7 +7,7 @@ smoke() {
     build_release
     dir=$(mktemp -d)
     log=$dir/log
-    "$target/release/raftkv" cluster --data "$dir/data" --port 17001 >"$log" 2>&1 &
+    "$target/release/raftkv" cluster --data "$dir/data" --allow-memory-fs --port 17001 >"$log" 2>&1 &
     pid=$!
     trap 'kill -9 $pid 2>/dev/null || true; cat "$log"' ERR
     for _ in $(seq 100); do

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::panic::resume_unwind;
-use std::path::Path;
 use std::sync::Arc;
 
 use raftstore::StoreId;
@@ -18,8 +17,8 @@ use raftstore::transport::mixed::MixedTransport;
 use raftstore::transport::tcp::{TcpConfig, TcpTransport};
 use raftstore::transport::tls::Tls;
 
-use super::args::{CliCommand, Invocation};
-use super::directory::{check_cluster, check_store};
+use super::args::{CliCommand, ClusterArgs, Invocation};
+use super::directory::{check_cluster, check_store, choose_for_cluster};
 use super::error::RunError;
 use super::output::announce;
 use super::saved::SavedSettings;
@@ -33,7 +32,8 @@ const STORES_DEFAULT: u16 = 3;
 /// For one process.
 pub(super) const STORES_MAX: u16 = 15;
 
-pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
+pub(super) fn run(args: &ClusterArgs, invocation: Invocation) -> Result<(), RunError> {
+    let data = &choose_for_cluster(args.data.as_deref(), args.allow_memory_fs)?;
     check_cluster(data)?;
     // Ask all stores, in case some have lost their data. A removed one has outdated options.
     let records =
@@ -77,7 +77,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
     let mut is_restart = true;
     let mut given_up = None;
     for (&store, listener) in stores.iter().zip(listeners) {
-        let data = args.data.join(format!("store{store}"));
+        let data = data.join(format!("store{store}"));
         check_store(&data)?;
         let record = record(&data)?;
         is_restart &= record.is_some();
@@ -95,8 +95,8 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         let mut options = StoreOptions::new(store, cluster, stores.clone(), data);
         options.server = server.clone();
         options.db.open_disk = directory_opener(serve.wal.unwrap_or_default());
-        // This command is for a quick look, so it starts anywhere.
         options.db.founds_alone = true;
+        // The directory was checked above, and a cluster that exists in memory may replace a store.
         options.db.node.allow_memory_fs = true;
         options.db.reads = serve.reads;
         options.set_election_timeout(serve.election_timeout);
@@ -121,7 +121,7 @@ pub(super) fn run(data: &Path, invocation: Invocation) -> Result<(), RunError> {
         let store = running.iter().find(|store| Some(store.store()) == id);
         store.inspect(|store| probes.show(store)).is_some()
     });
-    announce(&greeting(&running, &watched, &args.data, serve, ""))?;
+    announce(&greeting(&running, &watched, data, serve, ""))?;
     until_stopped(&running, &events, &ended)
 }
 

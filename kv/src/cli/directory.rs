@@ -7,12 +7,16 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use etcetera::BaseStrategy as _;
 use raftstore::disk::{self, ALLOW_MEMORY_FS, DirDisk, Disk as _, InMemory, LockError, WriteRoute};
 use raftstore::identity::{IDENTITY_FILE, StoreFile};
 use raftstore::wal::{Inspection, WalError, segment_id};
 
 use super::output::quoted;
 use crate::options::comes_with_volume;
+
+/// Where `raftkv cluster` keeps its data, in the working directory.
+const CLUSTER_DEFAULT: &str = "raftkv-data";
 
 /// These are left over from an interrupted start.
 const HARMLESS: [&str; 6] =
@@ -85,6 +89,32 @@ pub(crate) fn check_new(path: &Path) -> Result<(), DirectoryError> {
 /// Checks that a store which is created here would survive a restart of the machine.
 pub(super) fn check_lasting(path: &Path, allow_memory_fs: bool) -> Result<(), DirectoryError> {
     disk::check_lasting(path, allow_memory_fs).map_err(DirectoryError::InMemory)
+}
+
+/// Returns the directory for `raftkv cluster`, which `--data` may have `given`. A new cluster must last.
+pub(super) fn choose_for_cluster(
+    given: Option<&Path>,
+    allow_memory_fs: bool,
+) -> Result<PathBuf, DirectoryError> {
+    let first = given.unwrap_or(Path::new(CLUSTER_DEFAULT)).to_owned();
+    let second = if given.is_none() && !allow_memory_fs { below_home() } else { None };
+    for dir in [&first].into_iter().chain(&second) {
+        if names(dir)?.iter().any(|name| dir.join(name).join(IDENTITY_FILE).is_file()) {
+            return Ok(dir.clone());
+        }
+    }
+    match check_lasting(&first, allow_memory_fs) {
+        Ok(()) => Ok(first),
+        Err(error) => second.filter(|dir| check_lasting(dir, false).is_ok()).ok_or(error),
+    }
+}
+
+/// Returns the stand-in for [`CLUSTER_DEFAULT`] in the user's data directory. It has the whole path of the
+/// working directory, so that no two share their data.
+fn below_home() -> Option<PathBuf> {
+    let home = etcetera::choose_base_strategy().ok()?.data_dir();
+    let own = std::path::absolute(CLUSTER_DEFAULT).ok()?;
+    Some(home.join("raftkv").join(own.strip_prefix("/").ok()?))
 }
 
 /// Returns advice for a log that can't be read, if its directory is a mix of two copies.

@@ -45,7 +45,7 @@ fn carry_out(invocation: Invocation) -> ExitCode {
         _ => String::new(),
     };
     let outcome = match invocation.command.clone() {
-        CliCommand::Cluster(args) => super::cluster::run(&args.data, invocation),
+        CliCommand::Cluster(args) => super::cluster::run(&args, invocation),
         CliCommand::Server(args) => super::server::run(&args.data, invocation),
         CliCommand::Init(args) => super::init::run(&args.store),
         CliCommand::Ctl(ctl) => super::ctl::run(&ctl).map_err(RunError::Ctl),

@@ -9,7 +9,7 @@ use std::{env, fs, io};
 
 use harness::processes::{ChildProcess, LONG, Ports, RedisClient, wait_for};
 use kv::node::{KvNode, KvStartError, NodeOptions, open_directory};
-use raftstore::disk::ALLOW_MEMORY_FS;
+use raftstore::disk::{ALLOW_MEMORY_FS, check_lasting};
 use raftstore::identity::ClusterId;
 use raftstore::node::NodeStartError;
 use raftstore::transport::local::Network;
@@ -30,7 +30,8 @@ fn in_memory() -> Option<TempDir> {
 
 /// Starts the program in `dir`, without the variable that the harness sets. `line` may begin with variables.
 fn spawn(dir: &TempDir, line: &str) -> ChildProcess {
-    let (variables, words): (Vec<_>, _) = line.split(' ').partition(|it| it.starts_with("RAFTKV_"));
+    let (variables, words): (Vec<_>, _) =
+        line.split(' ').partition(|it| it.contains('=') && it.starts_with(char::is_uppercase));
     let first = ["-C", dir.path().to_str().unwrap(), "-u", ALLOW_MEMORY_FS];
     let args = [&first[..], &variables, &[PROGRAM], &words].concat();
     let args: Vec<String> = args.into_iter().map(str::to_owned).collect();
@@ -70,6 +71,8 @@ fn each_command_that_creates_a_store_refuses_before_it_writes() {
     refuses(&format!("{ALLOW_MEMORY_FS}=0 {found}"));
     refuses(&format!("server --data new --join {other}"));
     refuses(&init);
+    refuses("cluster --data new");
+    refuses("XDG_DATA_HOME=/dev/shm cluster");
     refuses(&format!("restore - new --id 1 --peers 1={own}"));
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "only the log");
 
@@ -102,7 +105,34 @@ fn each_command_that_creates_a_store_refuses_before_it_writes() {
 
     ends_with(Some(0), "recover lone --backup file");
     ends_with(Some(0), "recover lone --yes");
-    ends_with(None, &format!("cluster --stores 1 --port {}", ports.at(0)));
+}
+
+#[test]
+fn the_first_command_keeps_its_data_on_a_disk_unless_it_is_told_otherwise() {
+    let Some((dir, other)) = in_memory().zip(in_memory()) else { return };
+    let home = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    if check_lasting(home.path(), false).is_err() {
+        return report_missing("a folder `target` on a disk");
+    }
+    std::os::unix::fs::symlink(&home, dir.path().join("home")).unwrap();
+    let ports = Ports::reserve().unwrap();
+    let data_of = |working: &TempDir, option: &str| {
+        let (link, port) = (dir.path().display(), ports.at(0));
+        let line = format!("XDG_DATA_HOME={link}/home cluster --stores 1 --port {port}{option}");
+        let (code, says) = outcome(working, &line);
+        assert_eq!(code, None, "{says}");
+        says.lines().find_map(|line| Some(line.split_once(", data in ")?.1.to_owned())).unwrap()
+    };
+
+    let kept = data_of(&dir, "");
+    assert!(
+        Path::new(&kept).canonicalize().unwrap().starts_with(home.path().canonicalize().unwrap())
+    );
+    assert_eq!(data_of(&dir, ""), kept);
+    assert_ne!(data_of(&other, ""), kept);
+
+    // Data that exists keeps opening.
+    assert_eq!([" --allow-memory-fs", ""].map(|option| data_of(&dir, option)), ["raftkv-data"; 2]);
 }
 
 #[derive(Clone, Default)]

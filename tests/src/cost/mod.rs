@@ -8,6 +8,7 @@
 mod cases;
 mod run;
 mod table;
+mod totals;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -15,6 +16,7 @@ use std::thread;
 pub use self::cases::CostOptions;
 use self::table::Row;
 pub use self::table::{CostChanges, Costs};
+pub use self::totals::Totals;
 
 /// Simulates the cases of these options, on all cores. Fails if one of them would be too long.
 pub fn measure(options: &CostOptions) -> Result<Costs, String> {

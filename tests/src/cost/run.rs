@@ -9,6 +9,7 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use kv_db::{Answer, KvCallback, Op};
 use raftstore::{RegionId, StoreId};
 
+use super::Totals;
 use super::cases::{Case, Length, Load, STALL_PERIOD};
 use crate::cluster::{Cluster, ClusterBackend, SimCluster, run_seed};
 use crate::sim::{NetOptions, SimOptions, Time};
@@ -33,7 +34,7 @@ pub(super) fn figures(case: &Case) -> Result<[f64; 7], String> {
     let sim = setup.0.sim_mut().expect("it is simulated");
     connect(sim, case);
     let [warm_up, measured] = case.lengths();
-    let before = counts(sim);
+    let before = sim.totals();
     let mut run = Run::new(sim, case);
     run.serve(warm_up)?;
 
@@ -43,9 +44,9 @@ pub(super) fn figures(case: &Case) -> Result<[f64; 7], String> {
 
     // Counts go from rest to rest, or they would depend on which batches are under way at both ends.
     run.finish()?;
-    let (after, sent) = (counts(run.sim), run.sent as f64);
+    let Totals { messages, bytes_sent, syncs, log_bytes } = run.sim.totals().since(before);
     let [messages, bytes, syncs, log] =
-        std::array::from_fn(|at| (after[at] - before[at]) as f64 / sent);
+        [messages, bytes_sent, syncs, log_bytes].map(|total| total as f64 / run.sent as f64);
 
     latencies.sort_unstable();
     let requests = latencies.len() as f64;
@@ -121,15 +122,6 @@ fn connect(sim: &mut SimCluster, case: &Case) {
 
     let bits_per_second = case.megabits.and_then(|megabits| NonZeroU64::new(megabits * 1_000_000));
     world.set_net(NetOptions { bits_per_second, ..world.options().net.clone() });
-}
-
-/// Returns the messages, the bytes sent, the syncs and the bytes of log so far.
-fn counts(sim: &SimCluster) -> [u64; 4] {
-    let (world, stores) = (sim.world(), sim.stores());
-    let net = world.net().counters();
-    let logs = || stores.iter().flat_map(|id| &world.host(*id).process).map(|it| it.wal.stats());
-    let (syncs, bytes) = (logs().map(|it| it.syncs).sum(), logs().map(|it| it.bytes).sum());
-    [net.sent + net.packets, net.bytes, syncs, bytes]
 }
 
 /// The clients of a case, and the stalls of its disks.

@@ -28,7 +28,8 @@ load() {
 campaigns() {
     SUITE_SEEDS=3 cargo test --profile dev --quiet --tests suite::sim_ -- --include-ignored
     SUITE_SEEDS=8 cargo test --profile dev --quiet --test cluster lua::
-    SCRIPT_SEEDS=400 noting_skips 'NOT INSTALLED: .*' cargo test --profile dev --quiet --tests differential:: -- --include-ignored
+    local first=${SEED:-$SRANDOM}
+    SCRIPT_SEEDS=400 SHARING_SEEDS=$first..$((first + 200)) noting_skips 'NOT INSTALLED: .*' cargo test --profile dev --quiet --tests differential:: -- --include-ignored
 }
 
 long_simulations() {

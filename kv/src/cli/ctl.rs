@@ -24,7 +24,7 @@ pub struct CtlArgs {
     /// For `remove` and `set replicas`: wait until the change is complete, which is the default
     #[arg(long)]
     pub wait: bool,
-    /// For `remove` and `set replicas`: only record the change. Keep a store until `ctl stores` no longer lists it
+    /// For `remove` and `set replicas`: only record the change, and print ACCEPTED. Keep a store until `ctl stores` no longer lists it
     #[arg(long, conflicts_with = "wait")]
     pub no_wait: bool,
     /// For `repair`: carry it out, although the latest writes may be lost
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
     }
 
     let own = connection.ask(&["INFO", "raft"])?;
-    let reply = connection.ask(&words)?;
+    let mut reply = connection.ask(&words)?;
     if let ["CTL", command, store] = words[..]
         && !args.no_wait
         && command.eq_ignore_ascii_case("remove")
@@ -98,6 +98,7 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
                  command through another store"
             ));
         })?;
+        reply = "OK".into();
     } else if let ["CTL", command, name, count] = words[..]
         && !args.no_wait
         && command.eq_ignore_ascii_case("set")
@@ -107,6 +108,7 @@ pub(crate) fn run(args: &CtlArgs) -> Result<(), AskError> {
         await_voters(&mut connection, &args.address, count).inspect_err(|_| {
             remark(&format!("the change to {count} replicas was recorded, but may be incomplete"));
         })?;
+        reply = "OK".into();
     } else if ["remove", "set", "split"].iter().any(|change| words[1].eq_ignore_ascii_case(change))
         && let Ok(stores) = stores_after(&mut connection, &words)
     {

@@ -20,9 +20,9 @@ use raftstore::Unknown;
 
 use crate::answer::Error;
 use crate::callback::KvCallback;
-use crate::server::Backend;
 use crate::server::connection::Connection;
 use crate::server::state::ServerState;
+use crate::server::{Backend, lingering};
 use crate::service::Backup;
 
 const BACKUPS_MAX: usize = 4;
@@ -113,7 +113,7 @@ fn send(
     out.flush()?;
 
     // The backup is complete, so the client may have closed the connection already.
-    let _ = stream.finish();
+    let _ = stream.finish().and_then(|()| lingering::linger(stream.socket()));
     Ok(())
 }
 

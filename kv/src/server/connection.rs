@@ -22,12 +22,14 @@ use kv_db::command::pattern::STEPS_MAX;
 use kv_db::redis::arguments::Failure;
 use kv_db::redis::resp::{Decoded, Decoder, Output};
 use kv_db::redis::table::{self, Effect};
+use raftstore::Refusal;
 
 use crate::answer::Answer;
 use crate::command::{Request, Response};
-use crate::limits::SCRIPT_BYTES_MAX;
+use crate::limits::{OPS_SHORT, SCRIPT_BYTES_MAX};
 use crate::server::commands::Context;
-use crate::server::pipeline::{Mixing, Pipeline};
+use crate::server::failover::is_timeout;
+use crate::server::pipeline::{End, Ends, Pipeline};
 use crate::server::replies::{ReplyContext, Watched};
 use crate::server::socket::{Received, Socket};
 use crate::server::state::{Buffers, ClientState, ServerState, Transaction};
@@ -47,8 +49,9 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Execute at most this many bytes of commands at a time, for the same reason.
 const TURN_BYTES_MAX: usize = 1 << 20;
 
-/// Smaller commands count as this many bytes, since they take time as well.
-const COMMAND_BYTES_MIN: usize = TURN_BYTES_MAX / 1024;
+/// Smaller commands count as this many bytes, since they take time as well. A batch of them thus stays
+/// so short that the store needn't write on a copy.
+const COMMAND_BYTES_MIN: usize = TURN_BYTES_MAX.div_ceil(OPS_SHORT);
 
 /// New input buffers are at least this large, as many small commands can share one.
 const INPUT_CAPACITY: usize = 4 << 10;
@@ -69,7 +72,7 @@ pub(crate) struct Connection {
     /// The client has closed its side, but there may be something left to read.
     pub(crate) is_ending: bool,
     /// We've read all data sent by the client.
-    ended: bool,
+    pub(crate) ended: bool,
     /// The input doesn't contain a complete command, and we haven't received anything since.
     is_starved: bool,
     pub(crate) in_flight: Option<u64>,
@@ -84,7 +87,10 @@ pub(crate) struct Connection {
     /// A command that has to wait for the next batch.
     held: Option<Vec<Bytes>>,
     pub(crate) batch: Pipeline,
-    mixing: Mixing,
+    ends: Ends,
+    /// Set while the commands that have waited behind a timeout are refused. They end after this many
+    /// bytes of `ahead`.
+    overdue: Option<usize>,
     output: Output,
 }
 
@@ -107,7 +113,8 @@ impl Connection {
             counted: 0,
             held: None,
             batch: Pipeline::default(),
-            mixing: Mixing::default(),
+            ends: Ends::default(),
+            overdue: None,
             output: Output::default(),
         }
     }
@@ -218,51 +225,54 @@ impl Connection {
     ) -> Option<Request> {
         let (mut request, mut left) = (None, TURN_BYTES_MAX);
         while request.is_none() && left > 0 && self.may_dispatch() && self.has_commands() {
-            while left > 0 && self.next_command(world, args) {
-                let bytes = args.iter().map(Bytes::len).sum();
-                left = left.saturating_sub(COMMAND_BYTES_MIN.max(bytes));
-                let Some(name) = args.first() else { continue };
-                let spec = table::find(name);
-                let (effect, count, bytes) = self.session.demand(spec, args.len(), bytes);
-                if self.batch.is_closed_to(effect, count, bytes)
-                    || self.must_not_share(effect, world)
-                {
-                    self.held = Some(std::mem::take(args));
-                    break;
-                }
-                self.context(world).run(spec, args);
-                if effect == Effect::Alone || self.session.closing {
-                    break;
-                }
-                if self.batch.is_empty() && self.output.len() >= OUTPUT_BYTES_MAX {
-                    break;
-                }
-            }
-            request = if self.batch.has_ops() {
-                if !self.has_commands() {
-                    self.mixing.on_pause();
-                }
-                Some(self.batch.request())
-            } else {
+            let Filled { end, is_overdue } = self.fill_batch(world, args, &mut left);
+            request = if !self.batch.has_ops() {
                 // None of these commands need the store.
-                self.complete(world, Ok(Response::default()), None)
+                self.reply(world, Ok(Response::default()), None)
+            } else if is_overdue {
+                self.reply(world, Err(Refusal::Timeout.into()), None)
+            } else {
+                self.ends.on_batch(&self.batch, end, !self.has_commands());
+                Some(self.batch.request())
             };
         }
         self.input.shrink();
         request
     }
 
-    /// Returns whether a command must wait for the next batch, although this one could take it.
-    #[inline]
-    fn must_not_share(&mut self, effect: Effect, world: &ServerState) -> bool {
-        let (batch, backend) = (&mut self.batch, &world.backend);
-        batch.is_shared_by(effect, self.session.transaction.is_some())
-            && ((batch.is_change(effect)
-                && !(self.mixing.on_change() && backend.runs_mixed_programs()))
-                || world.is_memory_scarce()
-                || backend.has_outage()
-                || self.output.len() + batch.reply_bytes(|key| backend.value_bytes(key))
-                    >= OUTPUT_BYTES_MAX)
+    /// Adds commands to the batch, and takes their size from what is `left` of this turn.
+    fn fill_batch(
+        &mut self,
+        world: &mut ServerState,
+        args: &mut Vec<Bytes>,
+        left: &mut usize,
+    ) -> Filled {
+        let mut is_overdue = false;
+        while *left > 0 && self.next_command(world, args) {
+            is_overdue |= self.overdue.is_some();
+            let bytes = args.iter().map(Bytes::len).sum();
+            *left = left.saturating_sub(COMMAND_BYTES_MIN.max(bytes));
+            let Some(name) = args.first() else { continue };
+
+            let spec = table::find(name);
+            let next = self.session.demand(spec, args, bytes);
+            let is_alone = next.effect == Effect::Alone;
+            match self.ends.judge(&self.batch, &next, &*world.backend, world.is_memory_scarce()) {
+                Ok(load) => self.batch.load = load,
+                Err(end) => {
+                    log::trace!("client {}: the batch ends: {end:?}", self.session.peer);
+                    self.held = Some(std::mem::take(args));
+                    return Filled { end: Some(end), is_overdue };
+                }
+            }
+
+            self.context(world).run(spec, args);
+            let is_stalled = self.batch.is_empty() && self.output.len() >= OUTPUT_BYTES_MAX;
+            if is_alone || is_stalled || self.session.closing {
+                break;
+            }
+        }
+        Filled { end: None, is_overdue }
     }
 
     /// Moves the next command to `args`, or returns false if it's incomplete.
@@ -281,9 +291,11 @@ impl Connection {
                 }
                 Ok(Decoded::Incomplete) => {
                     let Some(piece) = self.ahead.pop_front() else {
-                        self.is_starved = true;
+                        (self.is_starved, self.overdue) = (true, None);
                         return false;
                     };
+                    let waited = self.overdue.filter(|bytes| *bytes > 0);
+                    self.overdue = waited.map(|bytes| bytes.saturating_sub(piece.len()));
                     self.ahead_bytes -= piece.len();
                     self.input.append(&piece);
                 }
@@ -318,6 +330,36 @@ impl Connection {
     ) -> Option<Request> {
         self.in_flight = None;
         world.counters.failed += u64::from(answer.is_err());
+
+        // With one region, each command behind it would time out too. Their client would give up
+        // meanwhile and send them again, while we still execute them.
+        let is_outage = answer.as_ref().is_err_and(is_timeout)
+            && self.session.last_command != "ctl"
+            && world.backend.status().regions == 1;
+        if is_outage && self.has_commands() {
+            self.overdue = Some(self.ahead_bytes);
+        }
+
+        let mut request = self.reply(world, answer, cause);
+        if self.batch.has_stretches_left() {
+            self.ends.pause();
+        }
+        while is_outage && request.is_some() {
+            request = self.reply(world, Err(Refusal::Timeout.into()), None);
+        }
+        request
+    }
+
+    fn reply(
+        &mut self,
+        world: &mut ServerState,
+        answer: Answer,
+        cause: Option<&str>,
+    ) -> Option<Request> {
+        let has_input = || {
+            let buffered = self.input.bytes.len() + self.ahead_bytes;
+            self.held.is_some() || buffered > 0 || self.socket.has_input()
+        };
         let mut to = ReplyContext {
             output: &mut self.output,
             version: self.session.version,
@@ -330,6 +372,8 @@ impl Connection {
             names: &mut self.session.names,
             cause,
             is_closing: self.session.closing,
+            has_other_effects: false,
+            has_input: &has_input,
         };
         self.batch.finish(answer, &mut to).then(|| self.batch.request())
     }
@@ -369,6 +413,14 @@ impl Connection {
         world.counters.bytes_out += (before - self.output.len()) as u64;
         Ok(())
     }
+}
+
+/// How a batch has come about.
+struct Filled {
+    /// `None` if no command has had to wait for the next one.
+    end: Option<End>,
+    /// It has commands that have waited behind a timeout.
+    is_overdue: bool,
 }
 
 /// Unprocessed input. Commands refer to this memory instead of copying it.

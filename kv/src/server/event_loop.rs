@@ -42,6 +42,7 @@ use crate::command::Request;
 use crate::server::connection::Connection;
 use crate::server::excess::{ExcessClients, TOO_MANY_CLIENTS};
 use crate::server::failover::{Disconnect, is_administrative};
+use crate::server::lingering::{self, Lingering};
 use crate::server::socket::Socket;
 use crate::server::state::{ClientState, DENIED, REMOVED, ServerState};
 
@@ -62,6 +63,9 @@ const DEAD_AFTER: Duration = Duration::from_secs(300);
 /// can't lock out the store's own.
 pub(super) const DENIED_MAX: usize = 32;
 
+/// Sockets that linger take the file descriptors of absent clients, and this many more.
+pub(super) const LINGERING_SPARE: usize = 32;
+
 /// The interval at which we check for idle connections.
 const IDLE_SWEEP: Duration = Duration::from_secs(1);
 
@@ -75,7 +79,8 @@ struct Deadline {
 
 pub(crate) struct EventLoop {
     poll: Poll,
-    listener: TcpListener,
+    /// `None` once a stop has begun.
+    listener: Option<TcpListener>,
     world: ServerState,
     completions: Arc<Completions>,
     stop: Arc<AtomicBool>,
@@ -96,6 +101,7 @@ pub(crate) struct EventLoop {
     /// For the warning about the limit on clients.
     rejections: RateLimit,
     excess: ExcessClients,
+    lingering: Lingering,
     /// The slots of the connections that are denied, oldest first.
     denied: VecDeque<usize>,
     sweep_at: Option<Instant>,
@@ -118,7 +124,7 @@ impl EventLoop {
         let sweep_at = world.options.idle_timeout.map(|_| world.now + IDLE_SWEEP);
         EventLoop {
             poll,
-            listener,
+            listener: Some(listener),
             world,
             completions,
             stop,
@@ -132,6 +138,7 @@ impl EventLoop {
             has_logged_failure: false,
             rejections: RateLimit::default(),
             excess: ExcessClients::default(),
+            lingering: Lingering::default(),
             denied: VecDeque::new(),
             sweep_at,
             scratch: vec![0; SCRATCH_BYTES],
@@ -177,31 +184,35 @@ impl EventLoop {
             if self.sweep_at.is_some_and(|at| at <= self.world.now) {
                 self.sweep_idle();
             }
-            if stop_by.is_none() && self.stop.load(Ordering::SeqCst) {
+            if self.is_told_to_stop() {
                 stop_by = Some(self.world.now + self.world.options.stop_grace);
                 self.begin_stop();
             }
-            if let Some(by) = stop_by {
-                if self.world.now >= by {
-                    self.answer_all_unknown();
-                    return Ok(());
-                }
-                if self.world.connected == 0 {
-                    return Ok(());
-                }
+            if stop_by.take_if(|by| *by <= self.world.now).is_some() {
+                self.answer_all_unknown();
+            }
+            self.trim_lingering();
+            let has_sockets = self.world.connected > 0 || self.lingering.oldest().is_some();
+            if self.listener.is_none() && !has_sockets {
+                return Ok(());
             }
         }
     }
 
+    /// Returns whether a stop has yet to begin.
+    fn is_told_to_stop(&self) -> bool {
+        self.listener.is_some() && self.stop.load(Ordering::SeqCst)
+    }
+
     fn wait(&mut self, events: &mut Events, stop_by: Option<Instant>) -> io::Result<()> {
         let deadline = self.deadlines.front().map(|d| d.at + self.extension);
-        let next = [deadline, self.accept_at, self.sweep_at, stop_by];
+        let lingering = self.lingering.oldest().map(|since| since + self.lingering_time());
+        let next = [deadline, self.accept_at, self.sweep_at, stop_by, lingering];
         let next = next.into_iter().flatten().chain(self.excess.deadline()).min();
         let may_sleep = self.runnable.is_empty() && {
             // From now on, responses and shutdowns will wake us up.
             self.completions.asleep.store(true, Ordering::SeqCst);
-            let is_told_to_stop = stop_by.is_none() && self.stop.load(Ordering::SeqCst);
-            self.completions.queue.is_empty() && !is_told_to_stop
+            self.completions.queue.is_empty() && !self.is_told_to_stop()
         };
         let timeout = if may_sleep {
             // Timeouts are in milliseconds. Without rounding up, we'd wake up too early and spin
@@ -226,6 +237,9 @@ impl EventLoop {
             LISTENER => self.accept(),
             WAKER => {}
             EXCESS => self.serve_excess(),
+            token @ Token(lingering::FIRST_TOKEN..) => {
+                self.lingering.on_event(self.poll.registry(), token, &mut self.scratch);
+            }
             Token(slot) => {
                 if let Some(Some(connection)) = self.world.connections.get_mut(slot) {
                     let is_ending = event.is_read_closed();
@@ -255,20 +269,18 @@ impl EventLoop {
 
     /// Accepts all new connections.
     fn accept(&mut self) {
-        if self.stop.load(Ordering::SeqCst) {
-            return;
-        }
-        loop {
+        while let Some(listener) = &self.listener {
             if self.excess.is_full() && self.world.connected >= self.world.options.clients_max {
                 self.accept_at = Some(self.world.now + ACCEPT_PAUSE);
                 return;
             }
-            match self.listener.accept() {
+            match listener.accept() {
                 Ok((socket, peer)) => {
                     self.world.counters.accepted += 1;
                     if let Err(e) = self.welcome(socket, peer) {
                         log::debug!("client {peer}: {e}");
                     }
+                    self.trim_lingering();
                 }
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                     self.has_logged_failure = false;
@@ -351,7 +363,9 @@ impl EventLoop {
     fn reject_excess(&mut self, mut socket: TcpStream, peer: SocketAddr) -> io::Result<()> {
         let Some(tls) = &self.world.options.tls else {
             // This is the first thing we send, so it fits into the socket's buffer.
-            return socket.write_all(TOO_MANY_CLIENTS);
+            socket.write_all(TOO_MANY_CLIENTS)?;
+            self.lingering.add(self.poll.registry(), socket, self.world.now);
+            return Ok(());
         };
         let session = tls.session(Side::AcceptClient, peer.ip())?;
 
@@ -362,7 +376,26 @@ impl EventLoop {
     }
 
     fn serve_excess(&mut self) {
-        self.excess.serve(&mut self.scratch, &mut self.world.plaintext, self.world.now);
+        let now = self.world.now;
+        for socket in self.excess.serve(&mut self.scratch, &mut self.world.plaintext, now) {
+            let (registry, mut tcp) = (self.poll.registry(), socket.finish());
+            if registry.deregister(&mut tcp).is_ok() {
+                self.lingering.add(registry, tcp, now);
+            }
+        }
+    }
+
+    fn lingering_time(&self) -> Duration {
+        match self.listener {
+            Some(_) => lingering::TIME_MAX,
+            None => lingering::TIME_MAX.min(self.world.options.stop_grace),
+        }
+    }
+
+    fn trim_lingering(&mut self) {
+        let absent = self.world.options.clients_max.saturating_sub(self.world.connected);
+        let count = absent.saturating_add(LINGERING_SPARE);
+        self.lingering.trim(count, self.lingering_time(), self.world.now);
     }
 
     fn on_answer(&mut self, completion: Completion) {
@@ -527,11 +560,14 @@ impl EventLoop {
         }
     }
 
-    fn finish(&self, mut connection: Connection) {
+    fn finish(&mut self, mut connection: Connection) {
         if connection.session.last_command == "ctl" && self.world.backend.has_left() {
             connection.say_last(format!("-{REMOVED}\r\n"));
         }
-        connection.socket.finish();
+        let tcp = connection.socket.finish();
+        if !connection.ended {
+            self.lingering.add(self.poll.registry(), tcp, self.world.now);
+        }
     }
 
     /// If clients use too much memory, closes the largest connections until it's fine again. Those
@@ -611,9 +647,8 @@ impl EventLoop {
                 self.list(slot);
             }
         }
-        if let Err(e) = self.poll.registry().deregister(&mut self.listener) {
-            log::debug!("listener: {e}");
-        }
+        // Clients that return at once must not wait in its backlog.
+        self.listener = None;
     }
 
     /// At the end of the grace period, the outcome of all remaining requests is unknown.
@@ -627,7 +662,7 @@ impl EventLoop {
             if let Err(e) = connection.flush(&mut self.world) {
                 log::debug!("client {}: {e}", connection.session.peer);
             }
-            self.finish(*connection);
+            self.close(slot, connection);
         }
     }
 }
@@ -728,9 +763,9 @@ mod tests {
             }
             assert_eq!(WARNINGS.get(), outage);
 
-            std::mem::swap(&mut event_loop.listener, &mut other);
+            std::mem::swap(event_loop.listener.as_mut().unwrap(), &mut other);
             event_loop.accept();
-            std::mem::swap(&mut event_loop.listener, &mut other);
+            std::mem::swap(event_loop.listener.as_mut().unwrap(), &mut other);
         }
     }
 }

@@ -38,16 +38,18 @@ impl ExcessClients {
         Ok(())
     }
 
-    /// Continues all handshakes, and closes the connections that are done or late.
-    pub(crate) fn serve(&mut self, scratch: &mut [u8], plaintext: &mut Vec<u8>, now: Instant) {
+    /// Continues all handshakes, and returns the connections that are done or late.
+    pub(crate) fn serve(
+        &mut self,
+        scratch: &mut [u8],
+        plaintext: &mut Vec<u8>,
+        now: Instant,
+    ) -> Vec<Socket> {
         let timeout = self.timeout();
-        self.0.retain_mut(|(socket, since)| {
-            let stays = advance(socket, scratch, plaintext) && now < *since + timeout;
-            if !stays {
-                socket.finish();
-            }
-            stays
+        let done = self.0.extract_if(.., |(socket, since)| {
+            !advance(socket, scratch, plaintext) || *since + timeout <= now
         });
+        done.map(|(socket, _)| socket).collect()
     }
 
     fn timeout(&self) -> Duration {
@@ -55,8 +57,7 @@ impl ExcessClients {
     }
 }
 
-/// Returns whether the first command has yet to arrive. If it arrived after closing, the reset
-/// could discard the error.
+/// Returns whether the first command has yet to arrive, and thus perhaps the end of the handshake.
 fn advance(socket: &mut Socket, scratch: &mut [u8], plaintext: &mut Vec<u8>) -> bool {
     let is_pending = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
 

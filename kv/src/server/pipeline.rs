@@ -20,9 +20,7 @@
 //! write. Such a request is never executed in part: if its response is too large, it has had no
 //! effect, and its commands are sent one by one.
 //!
-//! Such [sharing](Pipeline::is_shared_by) also ties the fates of commands together, and makes their
-//! replies arrive at once. So a connection only shares while all regions are up, and while memory and
-//! the size of the values allow it.
+//! [`ends`] decides how far such sharing goes.
 //!
 //! Some commands can't be combined. For instance, a range is never sent along with a write, or all
 //! replicas would have to execute it, and the write would have to lock all regions.
@@ -30,39 +28,31 @@
 //! A request with a write is a transaction if its keys are in several regions. So `DBSIZE`, `KEYS`
 //! and `SCAN` never share one with a write, and `FLUSHALL` has its own.
 
-mod mixing;
+mod ends;
+mod load;
 mod parts;
 
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
 use kv_db::redis::arguments::Failure;
 use kv_db::redis::reply::Shape;
 use kv_db::redis::script::{Mode, Script};
-use kv_db::redis::table::{Effect, Translate};
+use kv_db::redis::table::Translate;
 
-pub(crate) use self::mixing::Mixing;
-use self::parts::Parts;
+use self::ends::Kind;
+pub(crate) use self::ends::{End, Ends, Next, Work};
+use self::load::Load;
+use self::parts::{Command, Parts, may_be_due_to_sharing};
 use crate::Program;
 use crate::answer::{Answer, Error};
-use crate::command::{OPS_MAX, Op, OpError, OpResult, Request, Response, Session};
+use crate::command::{Op, OpError, OpResult, Request, Response, Session};
 use crate::limits;
 use crate::server::RegionCommand;
 use crate::server::replies::{self, Names, Reply, ReplyContext, Watched};
 use crate::server::script_cache::Sha;
-
-/// We don't add any more commands to a batch of this size.
-const BYTES_MAX: usize = 1 << 20;
-
-/// Nor any that would take its log entry beyond this, where the store starts to write on a copy.
-const LOGGED_OPS_MAX: usize = limits::OPS_SHORT;
-
-/// Nor any more scripts to a batch with this many.
-const SCRIPTS_MAX: usize = 128;
-
-/// Nor any more writes to one with this many checks. Across regions, each check that depends on an
-/// earlier one can take another round, so a long chain of `MSETNX` would never finish in time.
-const CHECKS_MAX: usize = 64;
 
 /// Smaller replies of `ReplyStep::Ready` count as this many bytes, since they take time as well.
 const READY_BYTES_MIN: usize = 512;
@@ -74,6 +64,8 @@ const VALUES_ALWAYS_FIT: usize = crate::command::RESPONSE_BYTES_MAX / limits::VA
 enum ReplyStep {
     /// The reply is already known.
     Ready(Bytes),
+    /// An error whose first word may yet change, see [`ReplyContext::refuse`].
+    Refusal(Arc<str>),
     /// Derived from the results of the next `ops` operations.
     Answer {
         shape: Reply,
@@ -101,7 +93,7 @@ impl ReplyStep {
         match self {
             ReplyStep::Answer { ops, .. } => *ops,
             ReplyStep::Transaction(it) => it.checks + it.steps.iter().map(Self::ops).sum::<usize>(),
-            ReplyStep::Ready(_) | ReplyStep::Encoded => 0,
+            ReplyStep::Ready(_) | ReplyStep::Refusal(_) | ReplyStep::Encoded => 0,
         }
     }
 
@@ -109,12 +101,23 @@ impl ReplyStep {
         match self {
             ReplyStep::Answer { is_write, .. } => *is_write,
             ReplyStep::Transaction(it) => it.steps.iter().any(Self::is_write),
-            ReplyStep::Ready(_) | ReplyStep::Encoded => false,
+            ReplyStep::Ready(_) | ReplyStep::Refusal(_) | ReplyStep::Encoded => false,
         }
     }
 
     fn is_transaction(&self) -> bool {
         matches!(self, ReplyStep::Transaction(_))
+    }
+
+    /// Returns `None` unless it has operations.
+    #[inline]
+    fn kind(&self) -> Option<Kind> {
+        match self {
+            _ if self.ops() == 0 => None,
+            ReplyStep::Transaction(_) => Some(Kind::Transaction),
+            _ if self.script().is_some() => Some(Kind::Script),
+            _ => Some(Kind::Plain),
+        }
     }
 
     fn script(&self) -> Option<&Script> {
@@ -135,8 +138,6 @@ pub(crate) struct Pipeline {
     has_writes: bool,
     has_ranges: bool,
     scripts: usize,
-    ends_with_script: bool,
-    ends_with_transaction: bool,
     /// The steps that are being added belong to a transaction.
     is_in_transaction: bool,
     /// The number of operations that return an entire value. A scan counts as
@@ -146,12 +147,12 @@ pub(crate) struct Pipeline {
     ready_bytes: usize,
     /// What those replies really take.
     ready_memory: usize,
-    /// The size of the largest operation, whose value later ones might return.
-    op_bytes_max: usize,
-    /// The number of operations for which [`Pipeline::reply_bytes`] has looked, and what it has found.
-    weighed: (usize, usize),
+    /// Set if the batch is [shared](ends).
+    pub(crate) load: Option<Load>,
     /// Set once a request has had to be split for lack of space.
     parts: Option<Box<Parts>>,
+    /// The later stretches of a shared batch that has failed.
+    stretches: VecDeque<Vec<Command>>,
 }
 
 /// Where to go back to after an invalid command.
@@ -184,51 +185,10 @@ impl Pipeline {
         !self.ops.is_empty() || self.session.is_some() || self.region_command.is_some()
     }
 
-    /// Returns whether a command must wait for the next batch.
-    pub(crate) fn is_closed_to(&self, effect: Effect, args: usize, bytes: usize) -> bool {
-        if self.is_empty() {
-            return false;
-        }
-        let is_logged = effect == Effect::Write || (self.has_writes && effect != Effect::Local);
-        let full = self.bytes + self.ready_bytes + bytes > BYTES_MAX
-            // A command never has more operations than arguments.
-            || self.ops.len() + args > if is_logged { LOGGED_OPS_MAX } else { OPS_MAX };
-        full || match effect {
-            Effect::Local | Effect::Read => false,
-            Effect::Scan => self.has_writes,
-            Effect::Write => self.has_ranges || self.checks >= CHECKS_MAX,
-            Effect::Script => self.has_ranges || self.scripts >= SCRIPTS_MAX,
-            Effect::Alone => true,
-        }
-    }
-
-    /// Returns whether a command would put a script next to a plain command, see [`Mixing`].
+    /// Returns the kind of the last command that needs the store.
     #[inline]
-    pub(crate) fn is_change(&self, effect: Effect) -> bool {
-        match effect {
-            Effect::Read | Effect::Write => self.ends_with_script,
-            Effect::Script => !self.ends_with_script && !self.ops.is_empty(),
-            Effect::Local | Effect::Scan | Effect::Alone => false,
-        }
-    }
-
-    /// Returns whether a command would share the request with a transaction or across a change. An
-    /// `EXEC` is a write that ends a transaction.
-    #[inline]
-    pub(crate) fn is_shared_by(&self, effect: Effect, is_in_transaction: bool) -> bool {
-        let is_exec = is_in_transaction && effect == Effect::Write;
-        self.is_change(effect)
-            || (self.ends_with_transaction && effect != Effect::Local)
-            || (is_exec && !self.ops.is_empty())
-    }
-
-    /// Estimates the size of the values that the batch returns, given that of each key's value.
-    pub(crate) fn reply_bytes(&mut self, value_bytes: impl Fn(&[u8]) -> usize) -> usize {
-        let (from, before) = self.weighed;
-        let reads = self.ops.iter().skip(from).filter(|op| returns_value(op));
-        let sizes = reads.filter_map(Op::key).map(|key| value_bytes(key).max(self.op_bytes_max));
-        self.weighed = (self.ops.len(), before + sizes.sum::<usize>());
-        self.weighed.1
+    fn last_kind(&self) -> Option<Kind> {
+        self.steps.iter().rev().find_map(ReplyStep::kind)
     }
 
     pub(crate) fn mark(&self) -> Mark {
@@ -245,6 +205,11 @@ impl Pipeline {
         self.ready_bytes += answer.len().max(READY_BYTES_MIN);
         self.ready_memory += answer.len() + size_of::<ReplyStep>();
         self.steps.push(ReplyStep::Ready(answer));
+    }
+
+    /// Adds the error of a command that has had no effect, and may succeed later.
+    pub(crate) fn refuse(&mut self, text: &str) {
+        self.steps.push(ReplyStep::Refusal(text.into()));
     }
 
     /// Adds a command that needs no connection.
@@ -271,7 +236,6 @@ impl Pipeline {
             is_write |= !op.is_read_only();
             self.has_ranges |= op.is_range();
             self.bytes += op.bytes();
-            self.op_bytes_max = self.op_bytes_max.max(op.bytes());
             self.checks += usize::from(op.is_check());
             self.values += match op {
                 Op::Scan { .. } | Op::Keys { .. } => VALUES_ALWAYS_FIT,
@@ -279,7 +243,6 @@ impl Pipeline {
             };
         }
         self.has_writes |= is_write;
-        (self.ends_with_script, self.ends_with_transaction) = (false, false);
         let ops = self.ops.len() - before;
         self.steps.push(ReplyStep::Answer { shape, ops, is_write });
     }
@@ -301,7 +264,6 @@ impl Pipeline {
     fn expect_script(&mut self, shape: Reply, is_write: bool) {
         self.bytes += shape.script().map_or(0, Script::bytes);
         self.scripts += 1;
-        (self.ends_with_script, self.ends_with_transaction) = (true, false);
         self.has_writes = true;
 
         self.steps.push(ReplyStep::Answer { shape, ops: 1, is_write });
@@ -393,7 +355,7 @@ impl Pipeline {
             op.set_dependent((end - at - 1) as u32);
         }
         self.steps.push(ReplyStep::Transaction(Box::new(Transaction { checks, steps, names })));
-        (self.is_in_transaction, self.ends_with_transaction) = (false, true);
+        self.is_in_transaction = false;
     }
 
     /// Returns the request for the store, but keeps what we need for the reply.
@@ -428,15 +390,26 @@ impl Pipeline {
             return self.sift(answer, to);
         }
 
+        let may_have_run = answer.as_ref().err().is_none_or(Error::is_unknown);
+        to.has_other_effects = self.has_later_parts()
+            || (may_have_run && self.has_writes && self.steps.iter().any(ReplyStep::is_write));
+
         match answer {
             Ok(response) if is_undone(&response.results) && self.has_parts() => {
-                return self.go_in_parts();
+                return if self.is_shared() {
+                    self.go_in_stretches()
+                } else {
+                    self.go_one_by_one()
+                };
             }
             Ok(response) => {
                 if let Some(step) = self.write(response, to) {
                     self.skip(step);
-                    return true;
+                    return !self.is_shared() || self.go_in_stretches();
                 }
+            }
+            Err(why) if self.is_shared() && may_be_due_to_sharing(&why) => {
+                return self.go_in_stretches();
             }
             Err(why) if self.may_succeed_in_parts(&why) => return self.divide(why, to),
             Err(error) => self.write_error(&error, to),
@@ -468,6 +441,7 @@ impl Pipeline {
     ) {
         match step {
             ReplyStep::Ready(answer) => to.output.raw(answer),
+            ReplyStep::Refusal(text) => to.refuse(text),
             ReplyStep::Encoded => {
                 let response = Response { results: results.collect() };
                 to.output.writer(to.version).string(&crate::answer::encode(&Ok(response)));
@@ -515,6 +489,7 @@ impl Pipeline {
         for step in &self.steps {
             match step {
                 ReplyStep::Ready(answer) => to.output.raw(answer),
+                ReplyStep::Refusal(text) => to.refuse(text),
                 ReplyStep::Answer { shape: Reply::Watch { .. }, .. } => to.fail_watch(error),
                 ReplyStep::Answer { .. } | ReplyStep::Transaction(_) => {
                     to.error(error, step.is_write());

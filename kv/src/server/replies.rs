@@ -15,7 +15,6 @@ use crate::server::scan::Cursors;
 use crate::server::script_cache::{ScriptCache, Sha};
 
 /// State for writing replies.
-#[derive(Debug)]
 pub(crate) struct ReplyContext<'a> {
     pub(crate) output: &'a mut Output,
     pub(crate) version: Version,
@@ -33,6 +32,10 @@ pub(crate) struct ReplyContext<'a> {
     pub(crate) cause: Option<&'a str>,
     /// The connection closes after these replies.
     pub(crate) is_closing: bool,
+    /// A write of this request may take effect, or the batch has further parts.
+    pub(crate) has_other_effects: bool,
+    /// Returns whether the client has sent anything after this batch.
+    pub(crate) has_input: &'a dyn Fn() -> bool,
 }
 
 /// What a client has said about itself. This is all that a transaction can change in a connection.
@@ -74,8 +77,19 @@ impl Watched {
 
 impl ReplyContext<'_> {
     pub(crate) fn error(&mut self, error: &Error, is_write: bool) {
-        let text = self.error_text(error, is_write);
-        self.output.writer(self.version).error(&text);
+        self.refuse(&self.error_text(error, is_write));
+    }
+
+    /// Writes an error. go-redis sends a whole pipeline again if its first reply is `TRYAGAIN`, so that
+    /// word becomes `BUSY` unless it holds for the commands around it too.
+    pub(crate) fn refuse(&mut self, text: &str) {
+        let mut writer = self.output.writer(self.version);
+        match text.strip_prefix("TRYAGAIN ") {
+            Some(why) if self.has_other_effects || (self.has_input)() => {
+                writer.error(&format!("BUSY {why}"));
+            }
+            _ => writer.error(text),
+        }
     }
 
     /// Answers a `WATCH` whose request has failed.
@@ -98,8 +112,12 @@ impl ReplyContext<'_> {
     }
 
     pub(crate) fn error_text(&self, error: &Error, is_write: bool) -> String {
-        let text = error_text(error, is_write);
-        self.cause.map_or(text.clone(), |cause| format!("{text}. {cause}"))
+        match (error, self.cause) {
+            (_, None) => error_text(error, is_write),
+            // This cause has its own advice.
+            (Error::OutOfMemory, Some(cause)) => format!("OOM {error} {cause}"),
+            (_, Some(cause)) => format!("{}. {cause}", error_text(error, is_write)),
+        }
     }
 }
 
@@ -126,6 +144,8 @@ pub(crate) enum Reply {
     },
     /// Empty, because no key can match the pattern.
     NoPage,
+    /// For a change of the stores that is recorded, but may take long to complete.
+    Accepted,
 }
 
 impl Reply {
@@ -159,6 +179,7 @@ pub(crate) fn write(
                 to.output.writer(to.version).error(&format!("ERR {e}"));
             }
             (Reply::Script(call), Some(OpResult::Value(Some(reply)))) => script(call, &reply, to),
+            (Reply::Accepted, Some(OpResult::Count(_))) => to.output.raw(b"+ACCEPTED\r\n"),
             (Reply::Computed(_), Some(OpResult::Value(Some(reply)))) => to.output.raw(&reply),
             (Reply::Page { pattern, count, cursor }, Some(OpResult::Pairs { mut pairs, more })) => {
                 let has_next = more || pairs.len() > *count as usize;

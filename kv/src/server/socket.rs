@@ -47,6 +47,11 @@ impl Socket {
         Ok(Received { data: plaintext, is_drained, is_last: count == 0 || tls.has_ended() })
     }
 
+    /// Returns whether any bytes have arrived that we have yet to read.
+    pub(crate) fn has_input(&self) -> bool {
+        self.tcp.peek(&mut [0]).is_ok_and(|count| count > 0)
+    }
+
     /// Returns whether records are waiting for a flush.
     pub(crate) fn has_unsent(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
@@ -60,16 +65,12 @@ impl Socket {
         self.tls.as_mut().map_or(0, |tls| tls.held_bytes())
     }
 
-    /// Sends the last records, as far as the socket takes them. Call this before closing it.
-    pub(crate) fn finish(&mut self) {
-        let Some(tls) = &mut self.tls else { return };
-        tls.finish();
+    /// Sends the last records, as far as the socket takes them, and frees all buffers.
+    pub(crate) fn finish(mut self) -> TcpStream {
+        self.tls.iter_mut().for_each(|tls| tls.finish());
         // The connection is about to close, so errors don't matter.
         let _ = self.flush();
-
-        // We stop reading after `QUIT`. With an unread `close_notify`, closing would reset the
-        // connection and discard the replies in flight.
-        let _ = self.tcp.read(&mut [0; 1024]);
+        self.tcp
     }
 
     /// Converts the socket for another thread. Unsent records go out with its first write.

@@ -14,6 +14,7 @@ use raftstore::rate_limit::RateLimit;
 use crate::server::backup::{Backups, Extent};
 use crate::server::connection::Connection;
 use crate::server::failover::Failover;
+use crate::server::pipeline::{Next, Work};
 use crate::server::replies::{Names, Watches};
 use crate::server::scan::Cursors;
 use crate::server::script_cache::ScriptCache;
@@ -135,22 +136,29 @@ impl ClientState {
         self.watches.unconfirmed += u64::from(is_watch);
     }
 
-    /// Returns how a command of this many arguments and bytes combines with others, and the size of
-    /// what it adds to a batch.
+    /// Returns what a command of this many bytes would add to a batch.
     #[inline]
-    pub(crate) fn demand(
-        &self,
-        spec: Option<&Spec>,
-        args: usize,
+    pub(crate) fn demand<'a>(
+        &'a self,
+        spec: Option<&'a Spec>,
+        args: &'a [Bytes],
         bytes: usize,
-    ) -> (Effect, usize, usize) {
-        let Some(spec) = spec else { return (Effect::Local, args, bytes) };
+    ) -> Next<'a> {
+        let local = Next { effect: Effect::Local, args: args.len(), bytes, work: Work::None };
+        let Some(spec) = spec else { return local };
         match &self.transaction {
-            Some(_) if spec.in_transaction == InTransaction::Queued => (Effect::Local, args, bytes),
+            Some(_) if spec.in_transaction == InTransaction::Queued => local,
             Some(it) if spec.name == "exec" && self.watches.keys.is_empty() && it.is_plain() => {
-                (Effect::Write, it.queued.iter().map(|(_, args)| args.len()).sum(), it.bytes)
+                Next {
+                    effect: Effect::Write,
+                    args: it.queued.iter().map(|(_, args)| args.len()).sum(),
+                    bytes: it.bytes,
+                    work: Work::Transaction(&it.queued),
+                }
             }
-            _ => (spec.effect_in_pipeline(), args, bytes),
+            _ => {
+                Next { effect: spec.effect_in_pipeline(), work: Work::Command(spec, args), ..local }
+            }
         }
     }
 

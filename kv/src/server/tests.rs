@@ -1,11 +1,14 @@
 //! Tests with real connections, but only a state machine behind them.
 
+mod closing;
 mod commands;
 mod denied;
 mod memory;
+mod refusals;
 #[cfg(feature = "lua")]
 mod scripts;
 mod sharing;
+mod stepped;
 mod tls;
 
 use std::io::{Read, Write};
@@ -15,12 +18,10 @@ use proptest::prelude::*;
 use redis_protocol::{resp2, resp3};
 
 use super::*;
-use crate::answer::{Answer, Error};
-use crate::command::{OpError, OpResult, Response};
+use crate::answer::Error;
 use crate::limits;
-use crate::server::connection::Connection;
-use crate::server::state::ClientState;
-use crate::server::tests::memory::{Client, Memory, Running, command};
+use crate::server::tests::memory::{Client, Running, command};
+use crate::server::tests::stepped::Stepped;
 
 #[test]
 fn a_pipeline_is_one_request_and_is_answered_in_order() {
@@ -83,6 +84,7 @@ fn a_refused_pipeline_takes_a_few_requests_however_long_it_is() {
         let mut client = server.client();
         client.ask("MSET long 12345 same 1", "+OK");
         let no = format!("-{}\r\n", kv_db::redis::reply::error_text(&why, true));
+        let no = no.replace("TRYAGAIN", "BUSY");
         server.memory.fill(why);
 
         let commands =
@@ -180,24 +182,10 @@ fn a_batch_never_exceeds_the_limits_of_a_request() {
     assert!(requests.iter().all(|(ops, _)| *ops <= limits::OPS_MAX), "{requests:?}");
 }
 
-/// A connection that isn't served by an event loop, and its client.
-fn unserved_connection() -> (ServerState, Connection, std::net::TcpStream) {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let client = std::net::TcpStream::connect(address).unwrap();
-    let (socket, peer) = listener.accept().unwrap();
-    let world = ServerState::new(Arc::<Memory>::default(), RedisOptions::default(), address);
-    let mut session = ClientState::new(1, [peer, address], world.now);
-    session.is_authenticated = true;
-    socket.set_nonblocking(true).unwrap();
-    let socket = socket::Socket::new(mio::net::TcpStream::from_std(socket), None);
-    (world, Connection::new(socket, session), client)
-}
-
 /// Other clients are waiting in the meantime, even if the commands are empty lines.
 #[test]
 fn a_client_can_only_execute_a_limited_number_of_commands_at_a_time() {
-    let (mut world, mut connection, mut client) = unserved_connection();
+    let Stepped { mut world, mut connection, mut client, .. } = Stepped::new();
     client.write_all(("\r\n".repeat(2000) + &"PING\r\n".repeat(2000)).as_bytes()).unwrap();
     let (mut turns, mut args) = (0, Vec::new());
     while world.counters.commands < 2000 {
@@ -205,7 +193,7 @@ fn a_client_can_only_execute_a_limited_number_of_commands_at_a_time() {
         connection.can_read = true;
         connection.read(&mut world, &mut [0; 64 << 10]).unwrap();
         assert!(connection.dispatch(&mut world, &mut args).is_none());
-        assert!(world.counters.commands - before <= 1024);
+        assert!(world.counters.commands - before <= 1000);
         turns += 1;
     }
     assert!(turns >= 4);
@@ -224,59 +212,10 @@ fn a_command_on_all_keys_shares_no_request_with_a_write() {
         ("MULTI;SET a 1;DBSIZE;FLUSHALL;EXEC", &[3]),
         ("ONCE 1 1 DBSIZE;ONCE 1 2 FLUSHALL", &[1, 1]),
     ] {
-        let (mut world, mut connection, mut client) = unserved_connection();
-        let text = pipeline.replace(';', "\r\n") + "\r\n";
-        client.write_all(text.as_bytes()).unwrap();
-        while world.counters.bytes_in < text.len() as u64 {
-            connection.can_read = true;
-            connection.read(&mut world, &mut [0; 1024]).unwrap();
-        }
-
-        let mut sizes = Vec::new();
-        while let Some(request) = connection.dispatch(&mut world, &mut Vec::new()) {
-            sizes.push(request.ops.len());
-            connection.complete(&mut world, Err(Error::StaleCommand), None);
-        }
-        assert_eq!(sizes, expected, "{pipeline}");
+        let mut it = Stepped::new();
+        it.receive(&format!("{pipeline};"));
+        assert_eq!(it.requests([]), expected, "{pipeline}");
     }
-}
-
-/// Returns the operations of each request for a pipeline, and whether it is a program. The connection
-/// mixes scripts and plain commands, and its first request gets this answer.
-fn parts_after(pipeline: &str, first: Answer) -> Vec<(usize, bool)> {
-    let (mut world, mut connection, mut client) = unserved_connection();
-    let text = format!("{}DBSIZE;{pipeline};", "GET a;RENAME a b;".repeat(20)).replace(';', "\r\n");
-    client.write_all(text.as_bytes()).unwrap();
-    while world.counters.bytes_in < text.len() as u64 {
-        connection.can_read = true;
-        connection.read(&mut world, &mut [0; 1024]).unwrap();
-    }
-    while !connection.dispatch(&mut world, &mut Vec::new()).unwrap().ops[0].is_range() {
-        connection.complete(&mut world, Err(Error::StaleCommand), None);
-    }
-    connection.complete(&mut world, Err(Error::StaleCommand), None);
-
-    connection.dispatch(&mut world, &mut Vec::new()).unwrap();
-    let (mut parts, mut answer) = (Vec::new(), first);
-    while let Some(request) = connection.complete(&mut world, answer, None) {
-        parts.push((request.ops.len(), connection.batch.is_program()));
-        answer = Ok(Response { results: vec![OpResult::Value(None); request.ops.len()] });
-    }
-    parts
-}
-
-#[test]
-fn a_script_that_is_refused_while_memory_is_held_is_not_sent_again() {
-    let held = Error::MemoryHeld(kv_db::command::answer::MemoryHolder::Backup);
-    let parts = parts_after("RENAME a b;SET x 1;DEL c;GET d", Err(held));
-    assert_eq!(parts, [(1, false), (2, false)], "the probe, and then what adds nothing");
-}
-
-#[test]
-fn plain_commands_that_exceed_the_limits_of_a_program_go_first() {
-    let results = vec![OpResult::Failed(OpError::ResponseTooLarge); 5];
-    let parts = parts_after("SET a 1;GET b;RENAME a b;SET c 1;SET d 1", Ok(Response { results }));
-    assert_eq!(parts, [(2, false), (3, true)]);
 }
 
 #[test]
@@ -411,7 +350,7 @@ fn a_client_that_reads_slowly_loses_nothing() {
 
 #[test]
 fn short_commands_in_a_transaction_count_with_all_their_memory() {
-    let (mut world, mut connection, mut client) = unserved_connection();
+    let Stepped { mut world, mut connection, mut client, .. } = Stepped::new();
     client.write_all(format!("MULTI\r\n{}", "INCR n\r\n".repeat(1000)).as_bytes()).unwrap();
     while world.counters.commands < 1001 {
         connection.can_read = true;
@@ -541,7 +480,7 @@ fn one_client_too_many_gets_an_error() {
 
 #[test]
 fn a_client_that_receives_a_reply_is_not_idle() {
-    let (mut world, mut connection, mut client) = unserved_connection();
+    let Stepped { mut world, mut connection, mut client, .. } = Stepped::new();
     client.write_all(b"PING\r\n").unwrap();
     while world.counters.commands == 0 {
         connection.can_read = true;
@@ -577,6 +516,7 @@ fn stopping_answers_what_is_in_flight() {
     server.memory.release();
     busy.expect("+OK\r\n");
     busy.expect_end();
+    drop((idle, busy));
     server.join();
 }
 

@@ -33,8 +33,8 @@ impl Backend for StoreBackend {
         true
     }
 
-    fn has_outage(&self) -> bool {
-        self.node.service().has_outage()
+    fn region_of(&self, key: &[u8]) -> RegionId {
+        self.node.service().region_of(key)
     }
 
     fn value_bytes(&self, key: &[u8]) -> usize {

@@ -203,7 +203,7 @@ fn the_last_store_of_three_recovers_alone() {
     let mut stores = start(3);
     let voters = |count: usize| {
         let set = || stores.ask(0, &["CTL", "SET", "REPLICAS", &count.to_string()]);
-        wait_for("the change", LONG, || set().filter(RedisReply::is_ok)).unwrap();
+        wait_for("the change", LONG, || set().filter(|it| it.text() == "ACCEPTED")).unwrap();
         let is_done = || {
             let listed = stores.ask(0, &["CTL", "STORES"])?.text();
             (listed.matches("role=learner").count() == 3 - count).then_some(())
@@ -269,8 +269,9 @@ fn compact(stores: &ProcessCluster, store: usize) {
 fn a_cluster_that_has_shrunk_to_its_highest_founder_is_not_taken_for_a_recovered_one() {
     let mut stores = start(3);
     let address = stores.address(2);
-    for line in ["SET k v", "CTL SET replicas 1", "CTL REMOVE 1", "CTL REMOVE 2"] {
-        wait_for(line, LONG, || (ask(address, line) == "OK").then_some(())).unwrap();
+    wait_for("a write", LONG, || (ask(address, "SET k v") == "OK").then_some(())).unwrap();
+    for line in ["CTL SET replicas 1", "CTL REMOVE 1", "CTL REMOVE 2"] {
+        wait_for(line, LONG, || (ask(address, line) == "ACCEPTED").then_some(())).unwrap();
     }
     let is_alone = || (ask(address, "CTL STORES").matches("role=").count() == 1).then_some(());
     wait_for("the removals", LONG, is_alone).unwrap();

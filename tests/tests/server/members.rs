@@ -407,12 +407,12 @@ fn ctl_names_the_store_that_a_change_waits_for() {
     stores.kill(2).unwrap();
     let address = at.to_string();
     let ctl = |words: &[&str]| run(&[&["ctl", "--address", &address], words].concat());
-    wait_for("two replicas", LONG, || (ctl(&["set", "replicas", "2"]).0 == 0).then_some(()))
-        .unwrap();
+    let lowered = || Some(ctl(&["set", "replicas", "2"])).filter(|(code, _)| *code == 0);
+    assert!(wait_for("two replicas", LONG, lowered).unwrap().1.lines().any(|line| line == "OK"));
 
     let reason = "the change waits until this store is up and has caught up: id=3 ";
-    wait_for(reason, LONG, || ctl(&["remove", "2", "--no-wait"]).1.contains(reason).then_some(()))
-        .unwrap();
+    let recorded = || Some(ctl(&["remove", "2", "--no-wait"]).1).filter(|it| it.contains(reason));
+    assert!(wait_for(reason, LONG, recorded).unwrap().lines().any(|line| line == "ACCEPTED"));
     wait_for_stores(
         at,
         &["id=1", "id=2 leaving=yes", "id=3 role=learner change_waits_for=response"],
@@ -446,7 +446,7 @@ fn the_third_store_makes_three_voters_and_later_ones_leave_the_number_alone() {
     let third = stores.add().unwrap();
     wait_for_stores(at, &["id=1 role=voter", "id=2 role=voter", "id=3 role=voter"]);
 
-    let lower = || ask(at, &["CTL", "SET", "REPLICAS", "1"]).filter(RedisReply::is_ok);
+    let lower = || ask(at, &["CTL", "SET", "REPLICAS", "1"]).filter(|it| it.text() == "ACCEPTED");
     wait_for("one replica", LONG, lower).unwrap();
     let voters = || Some(3 - ask(at, &["CTL", "STORES"])?.text().matches("role=learner").count());
     wait_for("one voter", LONG, || voters().filter(|count| *count == 1)).unwrap();

@@ -446,7 +446,7 @@ fn the_limit_on_clients_is_logged_again_and_so_are_changes_of_the_voters() {
     let open = |store| RedisClient::open((Ipv4Addr::LOCALHOST, scene.ports.at(store)).into(), LONG);
 
     let mut first = open(0).unwrap();
-    let shrink = || first.ask("CTL SET REPLICAS 1").is_ok().then_some(());
+    let shrink = || (first.ask("CTL SET REPLICAS 1").text() == "ACCEPTED").then_some(());
     wait_for("a leader", LONG, shrink).unwrap();
     wait_for("the change", LONG, || running.says().find("is no longer a voter")).unwrap();
 

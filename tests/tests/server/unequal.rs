@@ -38,6 +38,12 @@ fn the_smallest_voter_limits_the_cluster_and_is_named() {
     let refusal =
         fill(&stores, 48).unwrap_or_else(|| wait_for("OOM", LONG, refused).unwrap().text());
     assert!(refusal.ends_with(". Store 3 is full"), "{refusal}");
+
+    stores.kill(2).unwrap();
+    let refused =
+        || stores.ask(0, &["APPEND", "more", "x"]).filter(|it| it.text().contains("is down"));
+    let refusal = wait_for("OOM for a store that is down", LONG, refused).unwrap().text();
+    assert!(refusal.contains("`raftkv ctl remove 3`") && !refusal.contains("Delete"), "{refusal}");
 }
 
 #[test]

@@ -180,6 +180,8 @@ fn keys(result: Option<OpResult>, writer: &mut Writer<'_>) {
     }
 }
 
+pub(crate) const OOM_ADVICE: &str = "Delete keys, or start the stores with a larger --max-memory";
+
 /// Returns the message for an error. Note that reads can always be retried.
 #[must_use]
 pub fn error_text(error: &Error, is_write: bool) -> String {
@@ -200,9 +202,7 @@ pub fn error_text(error: &Error, is_write: bool) -> String {
         | Error::Contended => {
             format!("TRYAGAIN {error}; nothing was done")
         }
-        Error::OutOfMemory => {
-            format!("OOM {error} Delete keys, or start the stores with a larger --max-memory")
-        }
+        Error::OutOfMemory => format!("OOM {error} {OOM_ADVICE}"),
         Error::NotReadOnly | Error::Denied(_) => format!("ERR {error}"),
         Error::Rejected(why) => format!("ERR {why}"),
         Error::ResponseForgotten => format!("APPLIED {error}"),

@@ -65,6 +65,14 @@ pub(crate) struct Timing {
     pub(crate) backup_view: Duration,
 }
 
+/// Returns how long a call waits for any answer, if a request waits `timeout` for a leader.
+///
+/// That is at least 4.25 s, as by default. After 5 s, redis-py and go-redis would send their commands again.
+#[must_use]
+pub fn answer_timeout(timeout: Duration) -> Duration {
+    (17 * timeout.min(FOREVER) / 12).max(Duration::from_millis(4250))
+}
+
 impl Timing {
     pub(crate) fn of(timeout: Duration) -> Timing {
         let timeout = timeout.min(FOREVER);
@@ -72,7 +80,7 @@ impl Timing {
         Timing {
             timeout,
             reply: 2 * lock,
-            answer: (5 * timeout / 3).max(Duration::from_secs(5)),
+            answer: answer_timeout(timeout),
 
             lock,
             range_lock: lock / 8,
@@ -114,6 +122,7 @@ mod tests {
         let it = Timing::of(Duration::from_secs(3));
         assert!(it.lock < it.reply, "a part is refused before its sender gives up");
         assert!(it.timeout + it.reply < it.answer, "a more specific error comes first");
+        assert!(it.answer < Duration::from_millis(4500), "clients hear it before they resend");
         assert!(it.lock < it.abandoned_lock, "a batch gives up before its locks are resolved");
         assert!(
             it.abandoned_lock + 2 * it.idle_tick < it.timeout,

@@ -23,6 +23,7 @@ use crate::options;
 use crate::server::commands::admin::help;
 use crate::server::commands::{Context, Failure, integer, is};
 use crate::server::regions::{describe, zone_name};
+use crate::server::replies::Reply;
 use crate::server::{RegionCommand, unfounded_cause};
 use crate::service::Zone;
 use crate::text::{self, excerpt};
@@ -65,8 +66,12 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
             ctx.answer(|w| w.text(&lines));
         }
         [sub] if is(sub, "HELP") => ctx.answer(|w| help(w, HELP)),
-        [sub, store] if is(sub, "REMOVE") => change(ctx, &StoreChange::Leave(id(store)?)),
-        [sub, store] if is(sub, "KEEP") => change(ctx, &StoreChange::Keep(id(store)?)),
+        [sub, store] if is(sub, "REMOVE") => {
+            change(ctx, Reply::Accepted, &StoreChange::Leave(id(store)?))
+        }
+        [sub, store] if is(sub, "KEEP") => {
+            change(ctx, Shape::Done.into(), &StoreChange::Keep(id(store)?))
+        }
         [sub] if is(sub, "REGIONS") => {
             let lines: String = ctx.world.backend.regions().iter().map(describe).collect();
             ctx.answer(|w| w.text(&lines));
@@ -91,11 +96,12 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
         // The next two are for `raftkv server --join`.
         [sub, start, address] if is(sub, "JOIN") => return join(ctx, start, address),
         [sub, store, start] if is(sub, "INVITE") => {
-            let record = ctx.world.backend.invite(id(store)?, number(start)?);
-            let record = record.ok_or(Failure::new(
-                "TRYAGAIN this store has not heard of the new one yet; nothing was done",
-            ))?;
-            ctx.answer(|w| w.string(&record));
+            match ctx.world.backend.invite(id(store)?, number(start)?) {
+                Some(record) => ctx.answer(|w| w.string(&record)),
+                None => ctx.batch.refuse(
+                    "TRYAGAIN this store has not heard of the new one yet; nothing was done",
+                ),
+            }
         }
         _ => return Err(Failure::SYNTAX),
     }
@@ -105,16 +111,14 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
 fn transfer(ctx: &mut Context<'_>, region: &Bytes, store: &Bytes) -> Result<(), Failure> {
     let (region, store) = (region_id(region)?, id(store)?);
     if let Some(cause) = unfounded_cause(&*ctx.world.backend) {
-        return Err(Failure::new(format!(
-            "TRYAGAIN there is no leader yet; nothing was done. {cause}"
-        )));
+        ctx.batch.refuse(&format!("TRYAGAIN there is no leader yet; nothing was done. {cause}"));
+        return Ok(());
     }
 
     let stores = ctx.world.backend.stores();
     if stores.iter().any(|other| other.id == store && other.is_connected == Some(false)) {
-        return Err(Failure::new(format!(
-            "TRYAGAIN store {store} does not answer; nothing was done"
-        )));
+        ctx.batch.refuse(&format!("TRYAGAIN store {store} does not answer; nothing was done"));
+        return Ok(());
     }
 
     // The region itself would say that there is no such store.
@@ -169,7 +173,9 @@ fn get(ctx: &mut Context<'_>, name: &Bytes) -> Result<(), Failure> {
 fn set(ctx: &mut Context<'_>, name: &Bytes, value: &Bytes) -> Result<(), Failure> {
     if is(name, "REPLICAS") {
         match integer(value)? {
-            value @ 1.. => change(ctx, &StoreChange::Replicas(value.cast_unsigned())),
+            value @ 1.. => {
+                change(ctx, Reply::Accepted, &StoreChange::Replicas(value.cast_unsigned()))
+            }
             _ => return Err(Failure::new("ERR replicas must be at least 1")),
         }
     } else if is(name, "REGION-BYTES") && is(value, "AUTO") {
@@ -214,9 +220,10 @@ fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Fai
     // must be wrong.
     if let Some(old) = old.filter(|old| old.is_connected == Some(true)) {
         let id = old.id;
-        return Err(Failure::new(format!(
+        ctx.batch.refuse(&format!(
             "TRYAGAIN store {id} is still running at {address}; use another address for the new store, or stop store {id}"
-        )));
+        ));
+        return Ok(());
     }
     let (start, replaces) = (number(start)?, old.map(|store| store.id));
     let change = StoreChange::Join { start, address, replaces };
@@ -224,8 +231,8 @@ fn join(ctx: &mut Context<'_>, start: &Bytes, address: &Bytes) -> Result<(), Fai
     Ok(())
 }
 
-fn change(ctx: &mut Context<'_>, change: &StoreChange) {
-    ctx.batch.ask(Shape::Done, Op::ChangeStores { change: change.encode().into() });
+fn change(ctx: &mut Context<'_>, reply: Reply, change: &StoreChange) {
+    ctx.batch.ask(reply, Op::ChangeStores { change: change.encode().into() });
 }
 
 fn id(arg: &Bytes) -> Result<StoreId, Failure> {

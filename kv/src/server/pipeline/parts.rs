@@ -1,7 +1,9 @@
-//! Sends a batch again in parts, after the leader has refused it for lack of space.
+//! Sends a batch again in parts, after a refusal that may only be due to some of its commands.
 //!
-//! The leader refuses a whole request if any of its commands may add data. A request for each
-//! command would cost many times as much as accepting them all, so the batch is *sifted*:
+//! A [shared](super::ends) batch falls apart into its stretches, each of which is then a batch like any other.
+//!
+//! For lack of space, the leader refuses a whole request if any of its commands may add data. A request
+//! for each command would cost many times as much as accepting them all, so the batch is *sifted*:
 //!
 //! 1. One read, the *probe*, fetches the values that the batch would replace.
 //! 2. By the leader's own rule, the commands that add data get the refusal here.
@@ -13,17 +15,17 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use kv_db::command::remedy::Remedy;
 
-use super::{Pipeline, ReplyStep};
+use super::{Kind, Pipeline, ReplyStep};
 use crate::answer::{Answer, Error};
 use crate::command::{Op, OpResult, Request, Response};
 use crate::server::replies::ReplyContext;
 
 /// A command, and its operations.
-type Command = (ReplyStep, Vec<Op>);
+pub(super) type Command = (ReplyStep, Vec<Op>);
 
 #[derive(Debug)]
 pub(super) struct Parts {
@@ -36,11 +38,29 @@ pub(super) struct Parts {
 #[derive(Debug, PartialEq, Eq)]
 enum Stage {
     /// After this error, with its reply.
-    Probe(Error, Bytes),
+    Probe(Error, Arc<str>),
     Sifted,
     /// Commands that have yet to be refused.
     Rest,
     OneByOne,
+}
+
+impl Parts {
+    /// Takes the commands of the next request.
+    fn take_next(&mut self) -> Vec<Command> {
+        let mut count = self.later.len();
+        if self.stage == Stage::OneByOne {
+            // A request has a single write or script, or several reads.
+            let mut asking = self.later.iter().enumerate().filter(|(_, (_, ops))| !ops.is_empty());
+            let is_alone = |it: &Command| is_write(it) || it.0.script().is_some();
+            let is_first_alone = asking.next().is_some_and(|(_, first)| is_alone(first));
+            count =
+                asking.find(|(_, it)| is_first_alone || is_alone(it)).map_or(count, |(at, _)| at);
+        } else {
+            self.stage = Stage::Rest;
+        }
+        self.later.drain(..count).collect()
+    }
 }
 
 impl Pipeline {
@@ -53,6 +73,21 @@ impl Pipeline {
             _ => is_held(why) && self.parts.is_none(),
         };
         is_limit && self.has_parts()
+    }
+
+    /// Returns whether the batch has several stretches, and would fare differently with each alone.
+    pub(super) fn is_shared(&self) -> bool {
+        self.load.is_some() && self.has_parts()
+    }
+
+    /// Returns whether a shared batch has failed, and some of its stretches have yet to be sent.
+    pub(crate) fn has_stretches_left(&self) -> bool {
+        !self.stretches.is_empty()
+    }
+
+    /// Returns whether any command comes after those of the current request.
+    pub(super) fn has_later_parts(&self) -> bool {
+        self.has_stretches_left() || self.parts.as_ref().is_some_and(|it| !it.later.is_empty())
     }
 
     /// Returns whether the batch can be split into smaller requests.
@@ -82,7 +117,7 @@ impl Pipeline {
 
         self.put_commands(commands);
         let needs_probe = lacks_memory(&why) && self.ops.iter().any(|op| old_value(op).is_some());
-        let refusal = Bytes::from(format!("-{}\r\n", to.error_text(&why, true)));
+        let refusal = to.error_text(&why, true).into();
         self.parts = Some(Box::new(Parts { stage: Stage::Probe(why, refusal), later }));
         needs_probe || self.sift(Ok(Response::default()), to)
     }
@@ -118,7 +153,7 @@ impl Pipeline {
             // What a script writes is unknown, and each further refusal would wait again.
             let may_add = command.0.script().is_some() && is_write(command);
             if command.1.iter().filter(|op| !may_pass(op)).count() > 0 || may_add {
-                *command = (ReplyStep::Ready(refusal.clone()), Vec::new());
+                *command = (ReplyStep::Refusal(Arc::clone(&refusal)), Vec::new());
             }
         }
         self.put_commands(commands);
@@ -127,48 +162,42 @@ impl Pipeline {
 
     /// Ends the current request, and returns whether it has prepared another.
     pub(super) fn next_part(&mut self) -> bool {
-        let Pipeline { parts, values, .. } = mem::take(self);
-        let Some(mut parts) = parts.filter(|parts| !parts.later.is_empty()) else { return false };
-
-        let mut count = parts.later.len();
-        if parts.stage == Stage::OneByOne {
-            // A request has a single write or script, or several reads.
-            let mut asking = parts.later.iter().enumerate().filter(|(_, (_, ops))| !ops.is_empty());
-            let is_alone = |it: &Command| is_write(it) || it.0.script().is_some();
-            let is_first_alone = asking.next().is_some_and(|(_, first)| is_alone(first));
-            count =
-                asking.find(|(_, it)| is_first_alone || is_alone(it)).map_or(count, |(at, _)| at);
-        } else {
-            parts.stage = Stage::Rest;
-        }
-
-        self.put_commands(parts.later.drain(..count));
-        (self.parts, self.values) = (Some(parts), values);
-        true
-    }
-
-    /// Prepares the first request after one that has exceeded a limit from its start.
-    pub(super) fn go_in_parts(&mut self) -> bool {
-        // A program only does so in the plain commands before its first script.
-        let script = self.steps.iter().position(|step| step.script().is_some());
-        let Some(script) = script.filter(|at| self.steps[..*at].iter().any(|it| it.ops() > 0))
-        else {
-            return self.go_one_by_one();
-        };
-        let mut commands = self.take_commands();
-        let mut later = commands.split_off(script);
-        later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
+        let Pipeline { parts, mut stretches, values, .. } = mem::take(self);
+        let mut parts = parts.filter(|parts| !parts.later.is_empty());
+        let next = parts.as_deref_mut().map(Parts::take_next).or_else(|| stretches.pop_front());
+        let Some(commands) = next else { return false };
 
         self.put_commands(commands);
-        self.parts = Some(Box::new(Parts { stage: Stage::Rest, later }));
+        (self.parts, self.stretches, self.values) = (parts, stretches, values);
         true
     }
 
-    fn go_one_by_one(&mut self) -> bool {
-        let mut later = self.take_commands();
-        later.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
+    /// Prepares the first stretch of a shared batch.
+    pub(super) fn go_in_stretches(&mut self) -> bool {
+        let (mut stretch, mut last) = (Vec::new(), None::<Kind>);
+        for command in self.take_all() {
+            let kind = command.0.kind();
+            if last.zip(kind).is_some_and(|(last, kind)| last.has_seam_before(kind)) {
+                self.stretches.push_back(mem::take(&mut stretch));
+            }
+            last = kind.or(last);
+            stretch.push(command);
+        }
+        self.stretches.push_back(stretch);
+        self.next_part()
+    }
+
+    pub(super) fn go_one_by_one(&mut self) -> bool {
+        let later = self.take_all();
         self.parts = Some(Box::new(Parts { stage: Stage::OneByOne, later }));
         self.next_part()
+    }
+
+    /// Takes the commands of the current request, and those of its later parts.
+    fn take_all(&mut self) -> VecDeque<Command> {
+        let mut commands = self.take_commands();
+        commands.extend(self.parts.take().into_iter().flat_map(|parts| parts.later));
+        commands
     }
 
     /// Drops the first commands, which have their replies.
@@ -195,6 +224,12 @@ impl Pipeline {
             self.ops.extend(command.1);
         }
     }
+}
+
+/// Returns whether a request has been refused for its size, for lack of room, or because of other clients.
+/// After any other refusal, it has waited for a whole timeout, and so would each of its stretches.
+pub(super) fn may_be_due_to_sharing(why: &Error) -> bool {
+    matches!(Remedy::of(why), Remedy::Room | Remedy::Hopeless | Remedy::BackOff)
 }
 
 fn is_held(why: &Error) -> bool {

@@ -72,7 +72,7 @@ impl Memory {
         self.state.lock().shortage = Some(why);
     }
 
-    /// Fails each request with this key.
+    /// Gives this key a region of its own, and fails each request with it.
     pub(super) fn lose(&self, key: Option<&'static str>) {
         self.state.lock().lost = key;
     }
@@ -127,8 +127,8 @@ impl Backend for Memory {
         true
     }
 
-    fn has_outage(&self) -> bool {
-        self.state.lock().lost.is_some()
+    fn region_of(&self, key: &[u8]) -> RegionId {
+        RegionId(1 + u64::from(self.state.lock().lost.is_some_and(|lost| lost.as_bytes() == key)))
     }
 
     fn value_bytes(&self, key: &[u8]) -> usize {
@@ -148,6 +148,7 @@ impl Backend for Memory {
         let mut status = StoreInfo::starting(7);
         status.term = 3;
         status.leader = Some(2);
+        status.regions += u64::from(self.state.lock().lost.is_some());
         let state = self.state.lock().machine.reader().snapshot();
         status.keys = Some(state.count(Cf::Default, b"", b""));
         status
@@ -289,11 +290,8 @@ impl<S: Read + Write> Client<S> {
     /// Checks that the connection is closed, without any further data.
     pub(super) fn expect_end(&mut self) {
         let mut rest = Vec::new();
-        match self.socket.read_to_end(&mut rest) {
-            Ok(_) => assert_eq!(rest.escape_ascii().to_string(), ""),
-            // The server has closed a socket with unread data.
-            Err(e) => assert_eq!(e.kind(), io::ErrorKind::ConnectionReset),
-        }
+        self.socket.read_to_end(&mut rest).unwrap();
+        assert_eq!(rest.escape_ascii().to_string(), "");
     }
 }
 

@@ -5,9 +5,11 @@
 //! compared in full. [`expected`] accounts for one deliberate difference. The grammar avoids the
 //! others, which have a test of their own.
 
+mod bridge;
 mod commands;
 mod grammar;
 mod pipelines;
+mod sharing;
 mod wire;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -209,8 +211,9 @@ fn run(server: &mut Connection, commands: &[Words]) -> Outcome {
     });
     let keys = keys.collect();
 
-    let is_passing =
-        |it: &Reply| it.head.starts_with(b"-TRYAGAIN ") || it.head.starts_with(b"-UNKNOWN ");
+    let is_passing = |it: &Reply| {
+        [&b"-TRYAGAIN "[..], b"-BUSY ", b"-UNKNOWN "].iter().any(|word| it.head.starts_with(word))
+    };
     let is_definite = !replies.iter().chain(&inspection).chain([&listed]).any(is_passing);
     Outcome { replies, keys, is_definite }
 }

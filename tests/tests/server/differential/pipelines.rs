@@ -1,27 +1,21 @@
 //! Commands that are sent at once get the same replies, and leave the same keys, as if they were sent
 //! one by one. Sharing a commit must not change any answer.
 //!
-//! The server runs on a simulated cluster, whose clock only moves while a request is under way. No key
-//! expires that soon.
+//! The server runs on a simulated cluster, in which no key expires that soon. It knows nothing about the
+//! keys, so it also shares where it shouldn't.
 
-use std::net::TcpListener;
-use std::sync::Arc;
-use std::{iter, thread};
+use std::iter;
 
-use crossbeam::channel::{Sender, bounded, select, unbounded};
 use fastrand::Rng;
 use harness::cluster::Cluster;
-use harness::processes::LONG;
 use harness::sim::ms;
-use kv::server::{Backend, RedisOptions, RedisServer, StoreInfo};
 use kv_db::command::VALUE_BYTES_MAX;
-use kv_db::service::KvService;
-use kv_db::{Cf, Condition, KvCallback, Op, Program, Request};
-use raftstore::StoreId;
+use kv_db::{Cf, Condition, Op};
 
+use super::bridge::{Client, Server};
 use super::grammar::Grammar;
-use super::wire::{Connection, Words, words};
-use super::{Outcome, compare, run};
+use super::wire::{Words, words};
+use super::{compare, run};
 
 #[test]
 fn a_pipeline_answers_like_its_commands_one_by_one() {
@@ -67,7 +61,12 @@ fn check(rule: &str, steps: usize, seeds: u64) {
         let commands = generate(rule, steps, &grammar, &mut Rng::with_seed(seed));
         let [at_once, one_by_one] = [0, 1].map(|side| {
             prepare(&mut cluster, rule);
-            let (outcome, count) = serve(&mut cluster, store, &commands, side == 0);
+            let server = Server { cluster: &mut cluster, store, knows_keys: false };
+            let client = |mut client: Client| {
+                client.connection.is_pipelined = side == 0;
+                run(&mut client.connection, &commands)
+            };
+            let (outcome, count) = server.serve(|_| {}, client);
             requests[side] += count;
             assert!(outcome.is_definite, "seed {seed} has timed out");
             outcome
@@ -107,70 +106,5 @@ fn prepare(cluster: &mut Cluster, rule: &str) {
         }
         "$huge" => cluster.must_put("huge", vec![b'h'; VALUE_BYTES_MAX]),
         _ => {}
-    }
-}
-
-/// Sends the commands to a new server on this store. Also returns the number of its requests.
-fn serve(
-    cluster: &mut Cluster,
-    store: StoreId,
-    commands: &[Words],
-    is_pipelined: bool,
-) -> (Outcome, usize) {
-    let (bridge, calls) = unbounded();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let options = RedisOptions { answer_timeout: LONG, ..RedisOptions::default() };
-    let server = RedisServer::new(listener, Arc::new(Bridge(bridge)), options).unwrap();
-    let (address, stopper) = (server.address(), server.stopper());
-    let server = thread::spawn(|| server.run());
-
-    let (commands, (running, finished)) = (commands.to_vec(), bounded::<()>(0));
-    let client = thread::spawn(move || {
-        let (mut connection, _running) = (Connection::open(address, 2), running);
-        connection.is_pipelined = is_pipelined;
-        run(&mut connection, &commands)
-    });
-
-    let mut count = 0;
-    while let Some((call, callback)) = select! {
-        recv(calls) -> call => call.ok(),
-        recv(finished) -> _ => None,
-    } {
-        let (done, answer) = KvCallback::pair();
-        let mut call = Some((call, done));
-        cluster.with_service(store, &mut |service| {
-            call.take().into_iter().for_each(|(call, done)| call(service, done));
-        });
-        callback.answer(cluster.wait_for("an answer", |_| answer.try_recv().ok()));
-        count += 1;
-    }
-
-    stopper.stop();
-    server.join().unwrap().unwrap();
-    (client.join().unwrap(), count)
-}
-
-type Call = Box<dyn FnOnce(&KvService, KvCallback) + Send>;
-
-/// Hands each request to the thread of the simulation.
-struct Bridge(Sender<(Call, KvCallback)>);
-
-impl Backend for Bridge {
-    fn submit(&self, batch: &mut Vec<(Request, KvCallback)>) {
-        for (request, callback) in batch.drain(..) {
-            self.0.send((Box::new(|it, done| it.execute([(request, done)])), callback)).unwrap();
-        }
-    }
-
-    fn run_program(&self, program: Program, callback: KvCallback) {
-        self.0.send((Box::new(|it, done| it.run_program(program, done)), callback)).unwrap();
-    }
-
-    fn runs_mixed_programs(&self) -> bool {
-        true
-    }
-
-    fn status(&self) -> StoreInfo {
-        StoreInfo::starting(1)
     }
 }

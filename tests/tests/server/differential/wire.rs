@@ -45,6 +45,8 @@ pub(super) struct Connection {
     stream: BufReader<TcpStream>,
     /// Otherwise, each command waits for the reply to the one before.
     pub(super) is_pipelined: bool,
+    /// In bytes.
+    pub(super) sent: usize,
 }
 
 impl Connection {
@@ -53,7 +55,8 @@ impl Connection {
         stream.set_nodelay(true).unwrap();
         stream.set_read_timeout(Some(LONG)).unwrap();
 
-        let mut connection = Connection { stream: BufReader::new(stream), is_pipelined: true };
+        let mut connection =
+            Connection { stream: BufReader::new(stream), is_pipelined: true, sent: 0 };
         assert_eq!(connection.call(words(&format!("HELLO {protocol}"))).error(), None);
         connection
     }
@@ -66,13 +69,18 @@ impl Connection {
         if !self.is_pipelined && commands.len() > 1 {
             return commands.iter().map(|command| self.call(command.clone())).collect();
         }
-        let mut out = Vec::new();
-        commands.iter().for_each(|command| put_command(command, &mut out));
-        self.stream.get_mut().write_all(&out).unwrap();
+        self.send(commands);
         commands.iter().map(|_| self.reply()).collect()
     }
 
-    fn reply(&mut self) -> Reply {
+    pub(super) fn send(&mut self, commands: &[Words]) {
+        let mut out = Vec::new();
+        commands.iter().for_each(|command| put_command(command, &mut out));
+        self.stream.get_mut().write_all(&out).unwrap();
+        self.sent += out.len();
+    }
+
+    pub(super) fn reply(&mut self) -> Reply {
         let mut line = Vec::new();
         self.stream.read_until(b'\n', &mut line).unwrap();
         let head = line.strip_suffix(b"\r\n").expect("a complete line").to_vec();

@@ -118,7 +118,7 @@ pub(crate) fn run<'t>(
         let until = clock() + TIME_MAX;
         let bytes_max = workspace.bytes() + BYTES_MAX;
 
-        let mut responses = Vec::new();
+        let (mut responses, mut finished) = (Vec::new(), Vec::new());
         let mut guards = Vec::new();
         let mut held = 0;
         let mut overruns = Vec::new();
@@ -141,6 +141,7 @@ pub(crate) fn run<'t>(
                 held += workspace.riders[riders..].iter().map(Op::bytes).sum::<usize>();
                 guards.extend_from_slice(task.program.guards());
                 responses.push(response);
+                finished.push(task);
             } else if task.pace == Pace::Quick {
                 overruns.push(task.program.source_hash());
             }
@@ -154,9 +155,19 @@ pub(crate) fn run<'t>(
         if workspace.has_missed {
             return Outcome::Missed;
         }
+        if workspace.needs_commit() || !guards.is_empty() {
+            return Outcome::Done { responses, commit: Some(commit(guards, &workspace)) };
+        }
+
+        // Nothing is written, so a read replaces the commit, which would log all values of the copy.
         let is_unconfirmed = input.is_guess && !responses.is_empty();
-        let must_commit = workspace.needs_commit() || !guards.is_empty() || is_unconfirmed;
-        Outcome::Done { responses, commit: must_commit.then(|| commit(guards, &workspace)) }
+        if is_unconfirmed || !workspace.riders.is_empty() {
+            for Task { program, keys, .. } in finished {
+                keys.extend(program.plain_ops().filter_map(Op::key).cloned());
+            }
+            return Outcome::Missed;
+        }
+        Outcome::Done { responses, commit: None }
     })
 }
 

@@ -302,8 +302,11 @@ impl<'a, 'b> Workspace<'a, 'b> {
         }
     }
 
+    /// Returns whether anything is written, or any rider couldn't run on a copy of its key.
     pub(crate) fn needs_commit(&self) -> bool {
-        !self.writes.is_empty() || !self.riders.is_empty()
+        let only_reads =
+            |op: &Op| op.is_read_only() && op.key().is_some() && op.cf() == Cf::Default;
+        !self.writes.is_empty() || !self.riders.iter().all(only_reads)
     }
 
     /// Returns the checks that the keys are still as they were found.

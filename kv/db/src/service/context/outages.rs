@@ -6,7 +6,6 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftstore::{Refusal, Region, RegionId, StoreId};
@@ -71,12 +70,6 @@ impl Context {
 
     pub(crate) fn region_of_key(&self, key: &[u8]) -> RegionId {
         self.with_latest(|it| it.find(key).map_or(RegionId::FIRST, |row| row.region.id))
-    }
-
-    /// Notes whether any region in the directory is down, for those who ask too often to look.
-    pub(crate) fn review_outages(&self) {
-        let regions = self.with_latest(|it| Vec::from_iter(it.live().map(|row| row.region.id)));
-        self.has_outage.store(self.is_any_down(regions), Ordering::Relaxed);
     }
 
     /// Returns whether any of these regions is [down](HealthTable::is_down).

@@ -20,6 +20,7 @@ use raftstore::{RegionId, StoreId};
 use super::Leader;
 use crate::command::answer::Error;
 use crate::heap::usage::Usage;
+use crate::redis::reply::OOM_ADVICE;
 use crate::service::health::table::HealthTable;
 
 /// A leader's backlog may take this fraction of its free memory. Once applied, small keys take about
@@ -95,7 +96,7 @@ impl Leader {
         room
     }
 
-    /// Returns the sentence that names the cause of [`Error::OutOfMemory`], as this store knows it.
+    /// Returns the remedy for [`Error::OutOfMemory`] and its cause, as this store knows it.
     pub(crate) fn why_full(&self) -> Option<String> {
         let (context, first) = (&self.context, self.context.host.status(RegionId::FIRST)?);
         let (health, now) = (context.health().lock(), context.now());
@@ -106,7 +107,18 @@ impl Leader {
             true => stores.max_by_key(|it| (health.is_full(*it, now), load(&health, *it))),
             false => first.region.voters().min_by_key(|it| (max(*it), Some(*it) != first.leader)),
         };
-        store.map(|store| format!("Store {store} is full"))
+        let store = store?;
+        // The limit of a voter only outlasts it before the first split.
+        if !context.shared.has_directory()
+            && store != context.store()
+            && health.is_silent(store, now)
+        {
+            return Some(format!(
+                "Store {store} is down, and has the lowest --max-memory. Start it with a larger one, or run \
+                 `raftkv ctl remove {store}`"
+            ));
+        }
+        Some(format!("{OOM_ADVICE}. Store {store} is full"))
     }
 
     fn log_outgrown<'a>(&self, stores: impl Iterator<Item = &'a StoreId>) {

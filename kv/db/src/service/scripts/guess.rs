@@ -1,4 +1,4 @@
-//! Saves the read index of a batch that commits anyway, and thus a round trip.
+//! Saves the read index of a batch that is likely to commit, and thus a round trip.
 //!
 //! Such a batch first runs on a *guess*: the keys and the clock of this store, which takes itself for
 //! their leader. The commit confirms both. Its checks show that the keys were current, and it only
@@ -20,9 +20,9 @@ use crate::redis::script::batch;
 use crate::service::task::Reply;
 
 impl ScriptJob {
-    /// Returns whether it has a plain command that writes or rides. Other programs may need no log
-    /// entry, and keep the refusal that a read gets on a leader without a majority.
-    fn commits_anyway(&self) -> bool {
+    /// Returns whether it has a plain command that writes or rides. Other programs often need no log
+    /// entry. If this one writes nothing after all, it runs again after a real read.
+    fn likely_commits(&self) -> bool {
         let rides = |op: &Op| op.key().is_some_and(|key| !self.task.keys.contains(key));
         self.task.program.plain_ops().any(|op| !op.is_read_only() || rides(op))
     }
@@ -31,7 +31,7 @@ impl ScriptJob {
 impl Scripts {
     /// Reads the keys of a batch without asking a majority, if this store leads all that it needs.
     pub(super) fn guess(&self, jobs: &[ScriptJob]) -> Option<Reading> {
-        if !jobs.iter().all(|job| job.conflicts == 0 && job.commits_anyway()) {
+        if !jobs.iter().all(|job| job.conflicts == 0 && job.likely_commits()) {
             return None;
         }
 

@@ -66,18 +66,12 @@ fn a_new_leader_admits_nothing_until_it_knows_what_the_last_one_has_admitted() {
 }
 
 #[test]
-fn a_store_notes_an_outage_and_estimates_the_values_that_it_lacks() {
+fn a_store_estimates_the_values_that_it_lacks() {
     let (mut scene, [Change::Reserve { parent, .. }, _]) = rivals() else { unreachable!() };
     let service = Arc::clone(&scene.service);
     let lead = Lead::new(parent, TERM, 9000, 3);
     service.context.health().lock().regions.insert(parent, (TWO, lead));
     scene.apply(&stamped(Op::put("", "first")).encode().unwrap());
     assert_eq!([b"d".as_slice(), b""].map(|key| service.value_bytes(key)), [3000, 5]);
-
-    service.context.health().lock().began = Some(Duration::ZERO);
-    for (now, has_outage) in [(Duration::ZERO, false), (Duration::from_secs(60), true)] {
-        scene.host.0.lock().now = now;
-        service.context.review_outages();
-        assert_eq!(service.has_outage(), has_outage);
-    }
+    assert_eq!([b"d".as_slice(), b""].map(|key| service.region_of(key)), [parent, RegionId::FIRST]);
 }

@@ -150,21 +150,22 @@ fn run_pipeline(scene: &Scene, plain: Op) -> Receiver<Answer> {
     answer
 }
 
-/// Also returns the callback of its commit, although neither command has written anything.
+/// Also returns the callback of its commit.
 fn guessed_pipeline() -> (Scene, Receiver<Answer>, KvCallback) {
     let scene = reading_scene();
-    let answer = run_pipeline(&scene, Op::delete("k"));
+    let answer = run_pipeline(&scene, Op::delete("other"));
     assert!(answer.is_empty() && scene.host.0.lock().queries.is_empty());
 
     let Proposal { body, callback, .. } = scene.proposal();
-    let check = Op::Check { key: "k".into(), value: None, expires: -2, dependent: 0 };
-    assert_eq!(Request::decode(&body).unwrap().ops, [Op::exists("k"), check]);
+    let check = Op::Check { key: "k".into(), value: None, expires: -2, dependent: 1 };
+    assert_eq!(Request::decode(&body).unwrap().ops, [Op::exists("k"), check, Op::delete("other")]);
     (scene, answer, callback)
 }
 
 #[test]
 fn a_guess_only_answers_after_its_commit_on_this_store() {
-    let checked = |holds| Ok(Response { results: [false, holds].map(OpResult::Exists).into() });
+    let checked =
+        |holds| Ok(Response { results: [false, holds, false].map(OpResult::Exists).into() });
     let (_scene, answer, commit) = guessed_pipeline();
     commit.answer(checked(true));
     assert!(answer.try_recv().unwrap().is_ok());
@@ -172,6 +173,19 @@ fn a_guess_only_answers_after_its_commit_on_this_store() {
     for failure in [checked(false), not_leader(Some(TWO)), Err(Error::OutOfMemory)] {
         let (scene, answer, commit) = guessed_pipeline();
         commit.answer(failure);
+        assert!(answer.is_empty() && scene.is_quiet());
+
+        scene.confirm();
+        assert!(answer.is_empty());
+        assert_eq!(scene.commit().ops.last(), Some(&Op::delete("other")));
+    }
+}
+
+#[test]
+fn a_pipeline_that_writes_nothing_takes_a_real_read_and_no_commit() {
+    for plain in [Op::get("other"), Op::delete("k")] {
+        let scene = reading_scene();
+        let answer = run_pipeline(&scene, plain);
         assert!(answer.is_empty() && scene.is_quiet());
 
         scene.confirm();

@@ -11,7 +11,7 @@
 # Needs Linux, redis-cli, redis-benchmark, 3 GB of memory and 5 GB of disk. These variables change the run:
 : "${KEYS:=100000 1000000}" "${REQUESTS:=5000000}" "${PIPELINE:=16}" "${PORT:=7101}" "${DIR:=.}"
 set -euo pipefail
-export LC_ALL=C
+export LC_ALL=C RAFTKV_ALLOW_MEMORY_FS=1
 
 fail() {
     echo "scale.sh: $*" >&2

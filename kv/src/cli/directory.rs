@@ -96,16 +96,16 @@ pub(super) fn choose_for_cluster(
     given: Option<&Path>,
     allow_memory_fs: bool,
 ) -> Result<PathBuf, DirectoryError> {
-    let first = given.unwrap_or(Path::new(CLUSTER_DEFAULT)).to_owned();
-    let second = if given.is_none() && !allow_memory_fs { below_home() } else { None };
-    for dir in [&first].into_iter().chain(&second) {
-        if names(dir)?.iter().any(|name| dir.join(name).join(IDENTITY_FILE).is_file()) {
-            return Ok(dir.clone());
+    let check = |dir: PathBuf| {
+        let has_store =
+            names(&dir)?.iter().any(|name| dir.join(name).join(IDENTITY_FILE).is_file());
+        check_lasting(&dir, allow_memory_fs || has_store).map(|()| dir)
+    };
+    match check(given.unwrap_or(Path::new(CLUSTER_DEFAULT)).to_owned()) {
+        Err(error @ DirectoryError::InMemory(_)) if given.is_none() => {
+            below_home().and_then(|dir| check(dir).ok()).ok_or(error)
         }
-    }
-    match check_lasting(&first, allow_memory_fs) {
-        Ok(()) => Ok(first),
-        Err(error) => second.filter(|dir| check_lasting(dir, false).is_ok()).ok_or(error),
+        checked => checked,
     }
 }
 

@@ -13,22 +13,24 @@
 //! replies, so this would otherwise be a deadlock. There's a limit on the input buffered this way,
 //! which is much lower when memory is scarce.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
+use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use kv_db::command::pattern::STEPS_MAX;
+use kv_db::command::remedy::Remedy;
 use kv_db::redis::arguments::Failure;
 use kv_db::redis::resp::{Decoded, Decoder, Output};
 use kv_db::redis::table::{self, Effect};
 use raftstore::Refusal;
 
-use crate::answer::Answer;
+use crate::answer::{Answer, Error};
 use crate::command::{Request, Response};
 use crate::limits::{OPS_SHORT, SCRIPT_BYTES_MAX};
 use crate::server::commands::Context;
-use crate::server::failover::is_timeout;
 use crate::server::pipeline::{End, Ends, Pipeline};
 use crate::server::replies::{ReplyContext, Watched};
 use crate::server::socket::{Received, Socket};
@@ -49,8 +51,8 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Execute at most this many bytes of commands at a time, for the same reason.
 const TURN_BYTES_MAX: usize = 1 << 20;
 
-/// Smaller commands count as this many bytes, since they take time as well. A batch of them thus stays
-/// so short that the store needn't write on a copy.
+/// Smaller commands count as this many bytes, since they take time as well. With one key each, a batch of
+/// them thus stays so short that the store needn't write on a copy.
 const COMMAND_BYTES_MIN: usize = TURN_BYTES_MAX.div_ceil(OPS_SHORT);
 
 /// New input buffers are at least this large, as many small commands can share one.
@@ -87,6 +89,8 @@ pub(crate) struct Connection {
     /// A command that has to wait for the next batch.
     held: Option<Vec<Bytes>>,
     pub(crate) batch: Pipeline,
+    /// When it first went to the store.
+    asked: Instant,
     ends: Ends,
     /// Set while the commands that have waited behind a timeout are refused. They end after this many
     /// bytes of `ahead`.
@@ -97,6 +101,7 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(socket: Socket, session: ClientState) -> Connection {
         Connection {
+            asked: session.since,
             session: ClientState { fd: socket.tcp.as_raw_fd(), ..session },
             socket,
             can_read: true,
@@ -232,6 +237,7 @@ impl Connection {
             } else if is_overdue {
                 self.reply(world, Err(Refusal::Timeout.into()), None)
             } else {
+                self.asked = world.now;
                 self.ends.on_batch(&self.batch, end, !self.has_commands());
                 Some(self.batch.request())
             };
@@ -331,11 +337,7 @@ impl Connection {
         self.in_flight = None;
         world.counters.failed += u64::from(answer.is_err());
 
-        // With one region, each command behind it would time out too. Their client would give up
-        // meanwhile and send them again, while we still execute them.
-        let is_outage = answer.as_ref().is_err_and(is_timeout)
-            && self.session.last_command != "ctl"
-            && world.backend.status().regions == 1;
+        let is_outage = answer.as_ref().is_err_and(|error| self.is_outage(error, world));
         if is_outage && self.has_commands() {
             self.overdue = Some(self.ahead_bytes);
         }
@@ -350,16 +352,32 @@ impl Connection {
         request
     }
 
+    /// Returns whether the batch has timed out, and so would each command behind it. The client would give
+    /// up meanwhile and send them again, while we still execute them.
+    ///
+    /// The error doesn't tell, since a lost leader or a stuck script can also end a long wait. After a
+    /// shorter one, a whole timeout still fits into the 5 s of the client libraries.
+    #[cold]
+    fn is_outage(&self, error: &Error, world: &ServerState) -> bool {
+        let spares_others = matches!(error, Error::MemoryHeld(_))
+            || matches!(Remedy::of(error), Remedy::Room | Remedy::Hopeless)
+            || self.session.last_command == "ctl";
+        !spares_others
+            && world.now.saturating_duration_since(self.asked)
+                >= world.options.answer_timeout / 5 * 2
+            && world.backend.status().regions == 1
+    }
+
     fn reply(
         &mut self,
         world: &mut ServerState,
         answer: Answer,
         cause: Option<&str>,
     ) -> Option<Request> {
-        let has_input = || {
+        let has_input = LazyCell::new(|| {
             let buffered = self.input.bytes.len() + self.ahead_bytes;
             self.held.is_some() || buffered > 0 || self.socket.has_input()
-        };
+        });
         let mut to = ReplyContext {
             output: &mut self.output,
             version: self.session.version,
@@ -373,7 +391,7 @@ impl Connection {
             cause,
             is_closing: self.session.closing,
             has_other_effects: false,
-            has_input: &has_input,
+            has_input: &|| *has_input,
         };
         self.batch.finish(answer, &mut to).then(|| self.batch.request())
     }

@@ -64,7 +64,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(300);
 pub(super) const DENIED_MAX: usize = 32;
 
 /// Sockets that linger take the file descriptors of absent clients, and this many more.
-pub(super) const LINGERING_SPARE: usize = 32;
+const LINGERING_SPARE: usize = 32;
 
 /// The interval at which we check for idle connections.
 const IDLE_SWEEP: Duration = Duration::from_secs(1);

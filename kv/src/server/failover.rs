@@ -60,7 +60,12 @@ impl Failover {
         status: impl FnOnce() -> StoreInfo,
         now: Instant,
     ) -> Disconnect {
-        if !is_timeout(error) || !self.has_named_itself {
+        // An ordinary election ends before any of these.
+        let is_timeout = matches!(
+            error,
+            Error::Refused(Refusal::Timeout | Refusal::Lagging) | Error::Unknown(Unknown::Deadline)
+        );
+        if !is_timeout || !self.has_named_itself {
             return Disconnect::None;
         }
 
@@ -84,14 +89,6 @@ impl Failover {
             (term, leader) == (status.term, status.leader) && now < at + OUTAGE_MEMORY
         })
     }
-}
-
-/// Returns whether a request has waited in vain. An ordinary election ends before that.
-pub(crate) fn is_timeout(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Refused(Refusal::Timeout | Refusal::Lagging) | Error::Unknown(Unknown::Deadline)
-    )
 }
 
 /// Returns whether a connection is about this very store, judging by its last command. Such a

@@ -81,12 +81,12 @@ impl ReplyContext<'_> {
     }
 
     /// Writes an error. go-redis sends a whole pipeline again if its first reply is `TRYAGAIN`, so that
-    /// word becomes `BUSY` unless it holds for the commands around it too.
+    /// word becomes `BUSY` if a write of this request may take effect, or if further commands follow.
     pub(crate) fn refuse(&mut self, text: &str) {
         let mut writer = self.output.writer(self.version);
-        match text.strip_prefix("TRYAGAIN ") {
+        match text.strip_prefix("TRYAGAIN") {
             Some(why) if self.has_other_effects || (self.has_input)() => {
-                writer.error(&format!("BUSY {why}"));
+                writer.error(&format!("BUSY{why}"));
             }
             _ => writer.error(text),
         }

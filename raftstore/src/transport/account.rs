@@ -1,7 +1,7 @@
 //! Keeps other machines and other accounts from a port that has neither TLS nor a password.
 //!
 //! Such a port would give away what the mode of the data directory protects. So it only serves the
-//! store's own account and root. Linux tells who owns a socket. macOS doesn't, so there, such a port serves nobody.
+//! store's own account and root. Linux tells who owns a socket. macOS doesn't, so there, such a port serves no account.
 
 use std::fmt;
 use std::io;

@@ -52,7 +52,7 @@ fn run(
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
-    if text.contains("TRYAGAIN ") || text.contains("UNKNOWN ") {
+    if ["TRYAGAIN ", "BUSY ", "UNKNOWN "].iter().any(|word| text.contains(word)) {
         return Err(text);
     }
     assert!(output.status.success(), "{program} {args:?}: {text}");

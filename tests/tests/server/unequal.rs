@@ -40,9 +40,8 @@ fn the_smallest_voter_limits_the_cluster_and_is_named() {
     assert!(refusal.ends_with(". Store 3 is full"), "{refusal}");
 
     stores.kill(2).unwrap();
-    let refused =
-        || stores.ask(0, &["APPEND", "more", "x"]).filter(|it| it.text().contains("is down"));
-    let refusal = wait_for("OOM for a store that is down", LONG, refused).unwrap().text();
+    let refused = || fill(&stores, 48).filter(|it| it.contains("is down"));
+    let refusal = wait_for("OOM for a store that is down", LONG, refused).unwrap();
     assert!(refusal.contains("`raftkv ctl remove 3`") && !refusal.contains("Delete"), "{refusal}");
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Timing {
     pub(crate) queueing: Duration,
     /// A leader begins no further run of a script after this long.
     pub(crate) script: Duration,
+    /// It ends a run that is still going on this much later.
+    pub(crate) stalled_script: Duration,
     /// A fence ends by itself after this long.
     pub(crate) fence: Duration,
     /// With a single region, a write waits this long for memory.
@@ -90,6 +92,7 @@ impl Timing {
             slot: timeout / 3,
             queueing: 2 * timeout,
             script: timeout / 2,
+            stalled_script: 5 * lock,
             fence: timeout / 2,
             memory: 5 * lock,
 
@@ -132,6 +135,7 @@ mod tests {
         assert!(it.timeout + it.reply < it.queueing, "a wait counts while its request may last");
         assert!(2 * it.script <= it.timeout, "a leader gives up on a script before its sender");
         assert!(2 * it.lock < it.script, "a script outlasts the stuck reads of two batches");
+        assert!(it.script + it.stalled_script < it.answer, "a stalled script is refused in time");
         assert!(it.fence < it.timeout, "a write outlasts a fence");
         assert!(it.memory < it.timeout, "its sender hears that a write has lacked memory");
         assert!(it.pass + it.idle_tick < it.silence, "a store that runs is never silent");

@@ -110,11 +110,9 @@ impl Load {
         if op.is_check() {
             self.checked_bytes += backend.value_bytes(key);
         }
-        if op.is_read_only() {
-            self.reply_bytes += key.len();
-        }
-        if returns_value(op) {
-            self.reply_bytes += backend.value_bytes(key).max(self.op_bytes_max);
+        // Beside scripts that write nothing, any read runs on a copy of its value.
+        if op.is_read_only() || returns_value(op) {
+            self.reply_bytes += key.len() + backend.value_bytes(key).max(self.op_bytes_max);
         }
         self.op_bytes_max = self.op_bytes_max.max(op.bytes());
         if self.reply_bytes > REPLY_BYTES_MAX { Err(End::LargeReplies) } else { Ok(()) }

@@ -226,10 +226,10 @@ impl Pipeline {
     }
 }
 
-/// Returns whether a request has been refused for its size, for lack of room, or because of other clients.
-/// After any other refusal, it has waited for a whole timeout, and so would each of its stretches.
+/// Returns whether a request has been refused for its size or for lack of room, or has lost its keys to
+/// other clients. Sending any other again would repeat a timeout, or add to an overload.
 pub(super) fn may_be_due_to_sharing(why: &Error) -> bool {
-    matches!(Remedy::of(why), Remedy::Room | Remedy::Hopeless | Remedy::BackOff)
+    matches!(Remedy::of(why), Remedy::Room | Remedy::Hopeless) || *why == Error::Contended
 }
 
 fn is_held(why: &Error) -> bool {

@@ -63,6 +63,20 @@ fn sockets_that_linger_are_bounded_in_number_and_time() {
 }
 
 #[test]
+fn they_leave_the_file_descriptors_to_the_clients() {
+    let server = Running::with(RedisOptions { clients_max: 1, ..RedisOptions::default() });
+    let mut admitted = server.client();
+    admitted.ask("PING", "+PONG");
+
+    let excess = [(); 34].map(|()| {
+        let mut client = server.client();
+        client.expect("-ERR max number of clients reached\r\n");
+        client
+    });
+    assert!(keep_sending(&excess[0].socket).is_err());
+}
+
+#[test]
 fn a_stop_ends_although_a_client_never_closes() {
     let stop_grace = Duration::from_millis(20);
     let server = Running::with(RedisOptions { stop_grace, ..RedisOptions::default() });

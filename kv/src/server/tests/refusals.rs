@@ -12,7 +12,7 @@ use crate::answer::Error;
 use crate::store::{ELECTION_TIMEOUT, StoreOptions};
 
 #[test]
-fn a_refusal_only_says_tryagain_if_the_whole_pipeline_may_be_repeated() {
+fn a_refusal_only_says_tryagain_if_no_write_beside_or_after_it_may_take_effect() {
     let (refused, unknown) = (Error::StaleCommand, Error::from(Unknown::LeaderLost));
     let held = Error::MemoryHeld(MemoryHolder::Backup);
     for (pipeline, error, words) in [
@@ -48,15 +48,17 @@ fn input_counts_even_if_it_is_still_in_the_socket() {
 
 #[test]
 fn with_one_region_what_has_waited_behind_a_timeout_is_refused_at_once() {
-    for (error, first) in
-        [(Unknown::Deadline.into(), "-UNKNOWN"), (Refusal::Timeout.into(), "-BUSY")]
-    {
+    for (millis, error, first) in [
+        (4250, Unknown::Deadline.into(), "-UNKNOWN"),
+        (2000, Unknown::LeaderLost.into(), "-UNKNOWN"),
+        (2000, Refusal::Timeout.into(), "-BUSY"),
+        (3000, Error::Contended, "-BUSY"),
+    ] {
         let mut it = Stepped::new();
         it.receive("INCR n;");
         it.dispatch().unwrap();
         it.receive(&format!("RENAME a b;PING;{}GETDEL", "INCR n;".repeat(3000)));
-        assert!(it.connection.complete(&mut it.world, Err(error), None).is_none());
-        assert!(it.dispatch().is_none());
+        assert!(!it.fail_after(millis, error) && it.dispatch().is_none());
 
         it.receive(" a;");
         assert_eq!(it.requests([]), [1]);
@@ -66,25 +68,33 @@ fn with_one_region_what_has_waited_behind_a_timeout_is_refused_at_once() {
 
 #[test]
 fn commands_that_arrive_after_a_timeout_are_served() {
-    let mut it = Stepped::new();
-    it.receive("RENAME a b;INCR n;");
-    it.dispatch().unwrap();
-    it.connection.complete(&mut it.world, Err(Refusal::Timeout.into()), None);
-    it.receive("DBSIZE;");
-    assert_eq!(it.requests([]), [1]);
+    for waiting in ["", "INCR n;"] {
+        let mut it = Stepped::new();
+        it.receive(&format!("RENAME a b;{waiting}"));
+        it.dispatch().unwrap();
+        it.fail_after(3000, Refusal::Timeout.into());
+        it.receive("FLUSHALL;");
+        assert_eq!(it.requests([]), [1]);
+    }
 }
 
 #[test]
-fn other_errors_and_other_regions_leave_later_commands_alone() {
-    for (first, error, lost) in [
-        ("RENAME a b", Unknown::LeaderLost.into(), None),
-        ("RENAME a z", Refusal::Timeout.into(), Some("z")),
-        ("CTL KEEP 2", Refusal::Timeout.into(), None),
+fn short_waits_and_errors_of_one_command_leave_later_ones_alone() {
+    for (first, millis, error, lost) in [
+        ("RENAME a b", 1000, Unknown::LeaderLost.into(), None),
+        ("RENAME a b", 1550, Error::Contended, None),
+        ("RENAME a b", 2500, Error::MemoryHeld(MemoryHolder::Backup), None),
+        ("RENAME a b", 2500, Error::OutOfMemory, None),
+        ("RENAME a z", 3000, Refusal::Timeout.into(), Some("z")),
+        ("CTL KEEP 2", 3000, Refusal::Timeout.into(), None),
     ] {
         let mut it = Stepped::new();
         it.memory.lose(lost);
+        it.world.now += Duration::from_secs(60);
         it.receive(&format!("{first};INCR n;"));
-        assert_eq!(it.requests([Err(error)]), [1, 1], "{first}");
+        it.dispatch().unwrap();
+        it.fail_after(millis, error);
+        assert_eq!(it.requests([]), [1], "{first} after {millis} ms");
     }
 }
 
@@ -92,7 +102,8 @@ fn other_errors_and_other_regions_leave_later_commands_alone() {
 fn a_timeout_also_ends_the_parts_of_its_batch() {
     let mut it = Stepped::new();
     it.receive(&"MULTI;INCR n;EXEC;".repeat(3));
-    assert_eq!(it.requests([Err(Error::OutOfMemory), Err(Unknown::Deadline.into())]), [3, 1]);
+    it.dispatch().unwrap();
+    assert!(it.fail_after(1, Error::OutOfMemory) && !it.fail_after(4250, Unknown::Deadline.into()));
     assert_eq!(it.first_words(), "+OK +QUEUED -UNKNOWN +OK +QUEUED -BUSY +OK +QUEUED -TRYAGAIN");
 }
 

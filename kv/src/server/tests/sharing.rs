@@ -104,7 +104,6 @@ fn a_shared_batch_that_is_refused_at_once_goes_in_stretches_and_so_do_the_next()
         Err(Error::OutOfMemory),
         Err(Refusal::DiskFull(StoreId(1)).into()),
         Err(Refusal::TooLarge { bytes: 2, max: 1 }.into()),
-        Err(Refusal::Busy.into()),
         Err(Error::Contended),
     ] {
         let mut it = mixing();
@@ -118,8 +117,10 @@ fn a_shared_batch_that_is_refused_at_once_goes_in_stretches_and_so_do_the_next()
 }
 
 #[test]
-fn one_that_has_waited_or_may_have_run_is_never_sent_again() {
-    for error in [Refusal::Timeout.into(), Error::Locked, Unknown::LeaderLost.into()] {
+fn no_other_refusal_and_no_unknown_outcome_makes_it_go_again() {
+    for error in
+        [Refusal::Timeout.into(), Refusal::Busy.into(), Error::Locked, Unknown::LeaderLost.into()]
+    {
         let mut it = mixing();
         it.receive("INCR n;RENAME a b;");
         assert_eq!(it.requests([Err(error)]), [2]);

@@ -3,9 +3,10 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::memory::Memory;
-use crate::answer::Answer;
+use crate::answer::{Answer, Error};
 use crate::command::{OpResult, Request, Response};
 use crate::server::RedisOptions;
 use crate::server::connection::Connection;
@@ -58,6 +59,12 @@ impl Stepped {
             }
         }
         None
+    }
+
+    /// Answers the request in flight after this time. Returns whether another part of its batch follows.
+    pub(super) fn fail_after(&mut self, millis: u64, error: Error) -> bool {
+        self.world.now += Duration::from_millis(millis);
+        self.connection.complete(&mut self.world, Err(error), None).is_some()
     }
 
     /// Executes all input, and returns the number of operations in each request. The first ones get

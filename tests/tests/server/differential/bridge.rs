@@ -31,8 +31,7 @@ impl Server<'_> {
     ) -> (T, usize) {
         let Server { cluster, store, knows_keys } = self;
         let ((sender, calls), (gate, held)) = (unbounded(), unbounded());
-        let regions = cluster.get_regions().len() as u64;
-        let bridge = Arc::new(Bridge { calls: sender, gate, regions, knows_keys });
+        let bridge = Arc::new(Bridge { calls: sender, gate, knows_keys });
 
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = RedisOptions { answer_timeout: LONG, ..RedisOptions::default() };
@@ -101,7 +100,7 @@ impl Client {
 
 struct Call {
     work: Box<dyn FnOnce(&KvService) + Send>,
-    /// Where its answer arrives, and who waits for that. `None` if it only looks.
+    /// Where its answer arrives, and the callback that waits for it. `None` if it only looks.
     answer: Option<(Receiver<Answer>, KvCallback)>,
 }
 
@@ -109,7 +108,6 @@ struct Call {
 struct Bridge {
     calls: Sender<Call>,
     gate: Sender<KvCallback>,
-    regions: u64,
     knows_keys: bool,
 }
 
@@ -161,8 +159,6 @@ impl Backend for Bridge {
     }
 
     fn status(&self) -> StoreInfo {
-        let mut status = StoreInfo::starting(1);
-        status.regions = self.regions;
-        status
+        StoreInfo::starting(1)
     }
 }

@@ -44,6 +44,8 @@ const STEPS: [&[&str]; 3] = [
         "MSETNX @doc% 1 @new% 1",
         "MSET anew 1 cnew 1",
         "DEL @new% @old",
+        "20*DEL @new%",
+        "STRLEN @page",
     ],
     &[
         LIMITER,
@@ -60,7 +62,7 @@ const STEPS: [&[&str]; 3] = [
         "MULTI|GET @note|GET @hits|EXEC",
         "MULTI|GET @doc%|EXEC",
         "MULTI|DEL @old|EXEC",
-        "MULTI|INCR ahits|INCR chits|EXEC",
+        "MULTI|INCR @hits|INCR chits|EXEC",
     ],
 ];
 
@@ -115,6 +117,11 @@ fn scripts_that_only_read_leave_a_full_disk_alone() {
     // With several values, the commit wouldn't even fit into the reserve.
     let reader = READER.replace('%', "");
     Case::of(Trouble::FullDisks, 1, "a", &[&reader, "GET @hits"]).compare(0).unwrap();
+}
+
+#[test]
+fn values_that_scripts_only_read_stay_out_of_the_log() {
+    Case::of(Trouble::None, 1, "a", &[READER, "INCR @hits"]).compare(0).unwrap();
 }
 
 #[test]
@@ -213,7 +220,7 @@ impl Case {
         let log_slack = 3 * LOG_SLACK * (1 + saved as u64);
         let (one, other) = (shared.totals, apart.totals);
         for (what, shared, apart, slack) in [
-            ("syncs", one.syncs, other.syncs, 6),
+            ("syncs", one.syncs, other.syncs, other.syncs.min(6)),
             ("bytes of log", one.log_bytes, other.log_bytes, log_slack),
             (
                 "bytes between stores",
@@ -292,7 +299,7 @@ impl Case {
                     for store in cluster.stores() {
                         cluster.sim_mut().unwrap().world_mut().limit_disk(store, Some(room));
                     }
-                    cluster.run_for(ms(100));
+                    cluster.run_for(ms(300));
                     cluster.call_command(StoreId(1), Op::put("a", "").into()).is_err()
                 };
                 assert!([300_000, 200_000, 100_000, 50_000].into_iter().any(is_full));

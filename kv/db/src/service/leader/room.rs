@@ -109,8 +109,11 @@ impl Leader {
         };
         let store = store?;
         // The limit of a voter only outlasts it before the first split.
+        let memory = &self.admission.memory;
+        let has_room = memory.footprint() <= memory.max / 8 * 7;
         if !context.shared.has_directory()
             && store != context.store()
+            && has_room
             && health.is_silent(store, now)
         {
             return Some(format!(

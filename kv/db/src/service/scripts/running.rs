@@ -309,7 +309,7 @@ impl Scripts {
         // On a busy host, a second of CPU time can outlast the clients, or a stop. The clock then
         // jumps, which ends the run, and the jobs are refused as late.
         let deadline = batch.jobs.iter().map(|job| job.deadline).max().unwrap_or_default();
-        let give_up = deadline + self.context.timing.timeout;
+        let give_up = deadline + self.context.timing.stalled_script;
         let is_late = || self.context.waiting_time() > give_up;
         let clock = || {
             let jump = if is_late() { Pace::Slow.time() } else { Duration::ZERO };

@@ -67,10 +67,10 @@ pub(super) fn ctl(ctx: &mut Context<'_>, args: &[Bytes]) -> Result<(), Failure> 
         }
         [sub] if is(sub, "HELP") => ctx.answer(|w| help(w, HELP)),
         [sub, store] if is(sub, "REMOVE") => {
-            change(ctx, Reply::Accepted, &StoreChange::Leave(id(store)?))
+            change(ctx, Reply::Accepted, &StoreChange::Leave(id(store)?));
         }
         [sub, store] if is(sub, "KEEP") => {
-            change(ctx, Shape::Done.into(), &StoreChange::Keep(id(store)?))
+            change(ctx, Shape::Done.into(), &StoreChange::Keep(id(store)?));
         }
         [sub] if is(sub, "REGIONS") => {
             let lines: String = ctx.world.backend.regions().iter().map(describe).collect();
@@ -174,7 +174,7 @@ fn set(ctx: &mut Context<'_>, name: &Bytes, value: &Bytes) -> Result<(), Failure
     if is(name, "REPLICAS") {
         match integer(value)? {
             value @ 1.. => {
-                change(ctx, Reply::Accepted, &StoreChange::Replicas(value.cast_unsigned()))
+                change(ctx, Reply::Accepted, &StoreChange::Replicas(value.cast_unsigned()));
             }
             _ => return Err(Failure::new("ERR replicas must be at least 1")),
         }
